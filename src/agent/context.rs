@@ -48,6 +48,7 @@ use crate::agent::state::balance::BalanceState;
 use crate::agent::state::docker_volumes::DockerVolumes;
 use crate::agent::state::elections::ElectionHints;
 use crate::agent::state::events::EventLog;
+use crate::agent::state::gate::engine::GatedEngine;
 use crate::agent::state::health::NodeHealth;
 use crate::agent::state::ingress::IngressState;
 use crate::agent::state::layout_gate::LayoutGate;
@@ -66,7 +67,7 @@ use crate::agent::state::updates::UpdateFailures;
 use crate::agent::state::verification::VerificationState;
 use crate::agent::state::wakeups::Wake;
 use crate::api::VolumeChanged;
-use crate::engine::{Engine, Instance};
+use crate::engine::Instance;
 use crate::names::Names;
 
 /// How long a change made elsewhere may take to reach this node's map before nobody waits for it.
@@ -103,7 +104,7 @@ pub(crate) struct Context {
     pub(crate) bundles: Arc<BundleStore>,
     pub(crate) replicator: Replicator,
     pub(crate) proxy: Proxy,
-    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) engine: GatedEngine,
     pub(crate) admitted: Admitted,
     pub(crate) promoted: Arc<Promoted>,
     /// What Docker has of its volumes.
@@ -133,8 +134,6 @@ pub(crate) struct Context {
     pub(crate) ingress: IngressState,
     pub(crate) network: Arc<NetworkState>,
     pub(crate) docker: Arc<DockerStatus>,
-    /// The volumes for which a step of the reconcile loop is under way, or which someone has alone.
-    pub(crate) busy: Mutex<HashSet<VolumeId>>,
     /// Whether this agent is about to end: it takes nothing over any more.
     pub(crate) shutting_down: AtomicBool,
     /// Whether this node was removed from the cluster and has heard of it.
@@ -154,16 +153,6 @@ impl std::fmt::Debug for Context {
             .field("me", &self.me)
             .field("name", &self.name)
             .finish_non_exhaustive()
-    }
-}
-
-/// Keeps the reconcile loop from a volume for as long as it lives.
-pub(crate) struct ExclusiveGuard<'a>(&'a Context, VolumeId);
-
-impl Drop for ExclusiveGuard<'_> {
-    fn drop(&mut self) {
-        locked(&self.0.busy).remove(&self.1);
-        self.0.wake.for_volume(self.1);
     }
 }
 
@@ -379,18 +368,11 @@ impl Context {
         let _in_time = tokio::time::timeout(MAP_SYNC_TIMEOUT, known).await;
     }
 
-    /// Has the volume for the caller alone; `None` while a step is under way for it.
-    pub(crate) fn exclusive(&self, volume: VolumeId) -> Option<ExclusiveGuard<'_>> {
-        let free = locked(&self.busy).insert(volume);
-        // Made only then: its end would free what is another's.
-        if free { Some(ExclusiveGuard(self, volume)) } else { None }
-    }
-
     /// Waits until no step of the reconcile loop is under way for the volume. The volume has to be
-    /// gripped, or a next one follows.
+    /// paused, or a next one follows.
     pub(crate) async fn settled(&self, volume: VolumeId) {
         let mut passed = self.reconciled.subscribe();
-        while locked(&self.busy).contains(&volume) {
+        while self.locks.has_step(volume) {
             if passed.changed().await.is_err() {
                 return;
             }

@@ -100,7 +100,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
 /// Has the logs go of services that were removed long ago.
 async fn clear_logs(cx: &Arc<Context>) {
     let known = cx.map_view().services().map(|service| service.spec.id).collect();
-    let (engine, now) = (Arc::clone(&cx.engine), cx.clock.wall());
+    let (engine, now) = (cx.engine.clone(), cx.clock.wall());
     let cleared = spawn_blocking(move || engine.remove_logs(&known, now)).await;
     if let Err(error) = cleared {
         tracing::warn!(%error, "cannot clean up old logs");

@@ -29,9 +29,11 @@ mod stop;
 
 use crate::agent::context::Context;
 use crate::agent::context::replicas::replica_nodes;
-use crate::agent::service::turns;
+use crate::agent::service::gate;
+use crate::agent::state::gate::{Intent, Obstacle};
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::locks::VolumeLock;
+use crate::agent::state::turns::Member;
 use crate::agent::volume::eligibility::check_can_lead;
 use crate::agent::volume::handover::{self, bring_up_to_date, release, take_over};
 use crate::agent::volume::{announce, services};
@@ -73,27 +75,19 @@ pub(crate) async fn run(
     cx: &Arc<Context>,
     lock: VolumeLock,
     plan: &Move,
-    is_forced: bool,
+    intent: Intent,
     progress: mpsc::Sender<Progress>,
 ) -> Result<MoveReport, ApiError> {
     let began = cx.clock.boot();
-    let mut steps = Steps {
-        cx,
-        lock: &lock,
-        progress,
-        began,
-        is_leaving: false,
-        is_forced,
-        drain_within: DRAIN_DEADLINE,
-    };
+    let mut steps =
+        Steps { cx, lock: &lock, progress, began, intent, drain_within: DRAIN_DEADLINE };
     let prepared = async {
         prepare(cx, plan, &steps, PREPARE_TIMEOUTS).await?;
         let settled = connections::await_long_requests(&steps, plan.volume.id).await?;
-        let turn =
-            if is_forced { None } else { Box::pin(turns::for_move(cx, plan.volume.id)).await? };
+        let turn = Box::pin(gate::wait(cx, intent, plan.volume.id)).await?;
         Ok::<_, ApiError>((settled, turn))
     };
-    let (settled, _turn) = tokio::select! {
+    let (settled, (_turn, claimant)) = tokio::select! {
         prepared = prepared => prepared?,
         leaves = until_leaving(cx) => return Err(leaves),
     };
@@ -102,7 +96,7 @@ pub(crate) async fn run(
     let led = leads(cx, &plan.volume)?;
     let held_at = cx.clock.boot();
     let mut clearing = Vec::new();
-    let switched = switch(cx, plan, &steps, &mut clearing).await;
+    let switched = switch(cx, plan, &steps, claimant, &mut clearing).await;
     drop(settled);
     let now = cx.clock.boot();
     let abandoned = switched.as_ref().map_or(0, |switched| switched.abandoned);
@@ -134,8 +128,7 @@ async fn until_leaving(cx: &Context) -> ApiError {
     // The reconcile loop passes several times a second, whatever happens.
     let mut passed = cx.reconciled.subscribe();
     let _told = passed.wait_for(|_| cx.shutting_down.load(Ordering::Relaxed)).await.map(drop);
-    ApiError::new(ErrorCode::Busy, format!("{} is stopping", cx.name))
-        .hint("its services move automatically: see flocker status")
+    Obstacle::ShuttingDown(cx.name.clone()).refusal(Intent::Move)
 }
 
 /// The same for an agent that ends: on failure nothing is undone.
@@ -150,8 +143,7 @@ pub(crate) async fn run_at_shutdown(
         lock,
         progress,
         began: cx.clock.boot(),
-        is_leaving: true,
-        is_forced: true,
+        intent: Intent::MoveAtShutdown,
         drain_within: DRAIN_DEADLINE,
     };
     prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
@@ -160,7 +152,7 @@ pub(crate) async fn run_at_shutdown(
             .await,
     );
     let mut clearing = Vec::new();
-    let switched = switch(cx, plan, &steps, &mut clearing).await;
+    let switched = switch(cx, plan, &steps, None, &mut clearing).await;
     until_cleared(cx, clearing).await;
     switched.map(|it| it.epoch)
 }
@@ -256,18 +248,13 @@ async fn switch(
     cx: &Context,
     plan: &Move,
     steps: &Steps<'_>,
+    claimant: Option<Member>,
     clearing: &mut Vec<Clearing>,
 ) -> Result<Switched, ApiError> {
     // After that, held requests fail and the move is no success.
     let hold_ends = cx.now() + ProxyConfig::default().max_hold;
-    steps.lock.pause_reconcile();
-    cx.settled(plan.volume.id).await;
-    cx.docker_volumes.unused(&cx.name, &plan.volume)?;
-    cx.refresh_instances().await;
-    cx.runs.one_offs.check_move(plan.volume.id, steps.is_forced)?;
-    if !steps.is_leaving {
-        start::check_jobs(cx, plan.volume.id)?;
-    }
+    let permit = gate::pause(cx, steps.intent, steps.lock, claimant).await?;
+    let is_leaving = steps.intent == Intent::MoveAtShutdown;
     let (mut drained, mut abandoned) = (Vec::new(), 0);
     // A service is held only once those that use it have stopped: their requests in flight may need it.
     for layer in services::stop_order(cx, plan.volume.id) {
@@ -278,7 +265,7 @@ async fn switch(
         };
         drained.extend(steps.run("drain", "waiting for in-flight requests", draining).await?);
         let stopping = async {
-            let each = join_all(layer.iter().map(|id| stop(cx, *id, steps.is_leaving))).await;
+            let each = join_all(layer.iter().map(|id| stop(cx, *id, is_leaving, &permit))).await;
             let mut outcome = Ok(());
             for (stopped, sessions) in each {
                 abandoned += sessions;
@@ -297,8 +284,8 @@ async fn switch(
     steps.run("release", "handing the volume over", release(cx, &plan.volume, plan.target)).await?;
     connections::release_returning(cx, plan.volume.id);
     let started = async {
-        match take_over(cx, &plan.volume, plan.target, !steps.is_leaving).await {
-            Err(error) if !steps.is_leaving => {
+        match take_over(cx, &plan.volume, plan.target, !is_leaving).await {
+            Err(error) if !is_leaving => {
                 handover::await_slow_start(cx, &plan.volume, plan.target, hold_ends, error).await
             }
             outcome => outcome,
@@ -415,15 +402,17 @@ struct Steps<'a> {
     lock: &'a VolumeLock,
     progress: mpsc::Sender<Progress>,
     began: BootTime,
-    /// This agent ends.
-    is_leaving: bool,
-    /// Work that outlasts the drain is cut.
-    is_forced: bool,
+    intent: Intent,
     /// Time for the requests in flight to finish once new ones are held.
     drain_within: Duration,
 }
 
 impl Steps<'_> {
+    /// Whether work that outlasts the drain is cut.
+    const fn is_forced(&self) -> bool {
+        matches!(self.intent, Intent::ForcedMove | Intent::MoveAtShutdown)
+    }
+
     async fn run<T>(
         &self,
         step: &str,

@@ -3,6 +3,7 @@
 
 pub(crate) mod bundles;
 pub(crate) mod deadlines;
+pub(crate) mod gate;
 pub(crate) mod images;
 pub(crate) mod logins;
 pub(crate) mod monitor;

@@ -2,12 +2,15 @@
 //! runs a loop or depends on the context.
 
 pub(crate) mod abstentions;
+pub(crate) mod annotations;
 pub(crate) mod backups;
 pub(crate) mod balance;
+pub(crate) mod crashes;
 pub(crate) mod docker_volumes;
 pub(crate) mod elections;
 pub(crate) mod ensembles;
 pub(crate) mod events;
+pub(crate) mod gate;
 pub(crate) mod groups;
 pub(crate) mod health;
 pub(crate) mod images;
@@ -20,6 +23,7 @@ pub(crate) mod locks;
 pub(crate) mod masters;
 pub(crate) mod mounts;
 pub(crate) mod network;
+pub(crate) mod notifications;
 pub(crate) mod oom;
 pub(crate) mod operations;
 pub(crate) mod peers;

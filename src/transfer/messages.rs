@@ -242,6 +242,9 @@ pub(crate) struct Import {
     /// The bytes that are expected for this volume, and for all volumes of its node.
     pub(crate) bytes: u64,
     pub(crate) pool_bytes: u64,
+    /// Whether a member waits for the others. Not if its whole project is replaced, which release 0.3 does not tell.
+    #[serde(default)]
+    pub(crate) takes_turn: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -15,6 +15,7 @@ use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::migration::start::{mounted, start_move};
 use crate::agent::placement::pressure::MAX_REST_MINUTES;
 use crate::agent::rpc::{Reply, Request};
+use crate::agent::state::gate::Intent;
 use crate::api::{ApiError, ErrorCode, MoveReport, MoveRequest, Progress};
 
 /// Time for a master to take in an edit.
@@ -36,7 +37,7 @@ pub(super) async fn move_service(
     let volume = mounted(&spec)?;
     let master = remote_master(cx, volume).unwrap_or(cx.me);
     let operation = if master == cx.me {
-        start_move(cx, &request, is_forced)?
+        start_move(cx, &request, if is_forced { Intent::ForcedMove } else { Intent::Move })?
     } else {
         // Release 0.1 knows one kind of move, which cuts most work.
         let is_forced = is_forced && !is_old_release(cx, master);

@@ -20,12 +20,14 @@ use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::of_map;
 use crate::agent::context::lookup::{find_service, require_member};
 use crate::agent::deploy::project::unit;
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::service::gate;
 use crate::agent::service::updates::{all_failures, failure};
 use crate::agent::state::{groups, lifecycle, saved_secrets, updates};
 use crate::agent::volume::pending_edits::{self, waits};
 use crate::api::{
-    ApiError, Attention, ErrorCode, FieldChange, Progress, RevisionEntry, RevisionList,
-    RollbackRequest, ServiceChanged, Severity, Status,
+    ApiError, ErrorCode, FieldChange, Progress, RevisionEntry, RevisionList, RollbackRequest,
+    ServiceChanged,
 };
 use crate::manifest::Deployment;
 
@@ -64,10 +66,11 @@ pub(super) fn prepare(
     if edits.is_empty() { Ok(()) } else { cx.map.edit(edits).map_err(|it| of_map(&it)) }
 }
 
-pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
-    for (service, text) in all_failures(&cx.map_view()) {
-        let command = Some(format!("flocker service logs {}", service.name));
-        status.attention.push(Attention { severity: Severity::Warning, text, command });
+pub(super) fn examine(cx: &Context, found: &mut Vec<Finding>) {
+    for (ServiceSpec { name, .. }, text) in all_failures(&cx.map_view()) {
+        let summary = format!("the update of service {name} has failed");
+        let failed = Finding::warning(Kind::UpdateFailed.of_service(name), summary);
+        found.push(Finding { text, ..failed.command(format!("flocker service logs {name}")) });
     }
 }
 
@@ -211,6 +214,10 @@ pub(super) async fn rollback(
         }
         // A dry run: nothing is changed if the master does not have the snapshot.
         data.restore(cx, true, progress).await?;
+        if let Some(volume) = revision.spec.volume_id() {
+            // Once it is stopped below, a member needs no turn.
+            gate::ask_ahead(cx, volume, true).await?;
+        }
     }
     let secrets = saved_secrets::to_restore(&view, &revision, cx.clock.wall());
     let mut text = format!("service {name} was rolled back to revision {}", revision.number);

@@ -5,6 +5,8 @@ use flocker_gossip::lease::LeaseError;
 use flocker_gossip::map::MapError;
 use flocker_replicate::{BackendError, ReplicateError};
 
+use crate::agent::model::Unreadable;
+use crate::agent::state::gate::Obstacle;
 use crate::agent::state::promoted::PromotedError;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::EngineError;
@@ -16,6 +18,8 @@ pub(crate) enum StepError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     Engine(#[from] EngineError),
+    #[error(transparent)]
+    Blocked(#[from] Obstacle),
     /// A start failed after so long that another node should try next.
     #[error(transparent)]
     Stalled(EngineError),
@@ -41,6 +45,8 @@ pub(crate) enum StepError {
     Image(String),
     #[error("cannot start the service: {0}")]
     Unfit(String),
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
     #[error("cannot start the service: {0}")]
     Secrets(String),
     #[error("the deployed files are not on this node: {0}")]
@@ -49,6 +55,13 @@ pub(crate) enum StepError {
     Folder(#[from] std::io::Error),
     #[error("a disk operation was interrupted: {0}")]
     Cut(#[from] tokio::task::JoinError),
+}
+
+impl From<Unreadable> for ApiError {
+    fn from(error: Unreadable) -> Self {
+        Self::internal(error.to_string())
+            .hint("if another node runs a newer release, upgrade this one")
+    }
 }
 
 /// What storage says, as the caller of the API reads it.

@@ -52,7 +52,7 @@ pub(super) async fn await_long_requests(
             refusal(cx, id, &(counted(work.len(), one, many) + &listed(&work)), limit)
         };
         let inspected = cx.proxy.inspect_sessions(id, limit.max(sessions::INSPECTION_LIMIT)).await;
-        if steps.is_forced {
+        if steps.is_forced() {
             return Ok(cx.proxy.await_long_requests(id, limit).await.unwrap_or_default());
         }
         inspected
@@ -173,7 +173,7 @@ fn closing(before: &[ConnectionGroup], count: usize) -> Option<String> {
 
 async fn await_drained(steps: &Steps<'_>, service: ServiceId) -> Result<Drained, ApiError> {
     let (cx, limit) = (steps.cx, steps.drain_within);
-    if steps.is_forced {
+    if steps.is_forced() {
         let drained = cx.proxy.drain(service, limit).await;
         // Requests without a response end with the service, and so do the responses beside them.
         return Ok(Drained {

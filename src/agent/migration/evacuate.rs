@@ -25,6 +25,7 @@ use crate::agent::context::takeover::peer_can_receive;
 use crate::agent::migration;
 use crate::agent::service::stateless::executor;
 use crate::agent::state::ensembles;
+use crate::agent::state::gate::{Intent, Permit, Unconditional};
 use crate::agent::state::locks::{VolumeLock, VolumeLocks};
 use crate::agent::state::mounts::SnapshotMounts;
 use crate::agent::volume::{handover, services};
@@ -122,8 +123,8 @@ pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) -> Vec<VolumeLo
 
 /// Whether a service may be about to run: the guard has admitted it, or a step that began before the shutdown may start it.
 fn is_starting(cx: &Context, began: BootTime) -> bool {
-    let busy = locked(&cx.busy).clone();
-    if cx.now() < began + STEP_TIMEOUT && busy.iter().any(|volume| cx.holds(*volume).is_some()) {
+    let is_busy = |volume| cx.locks.has_step(volume) && cx.holds(volume).is_some();
+    if cx.now() < began + STEP_TIMEOUT && cx.map_view().volumes().any(|it| is_busy(it.id)) {
         return true;
     }
     let admitted = locked(&cx.admitted).clone();
@@ -138,7 +139,7 @@ pub(crate) async fn move_all_away(cx: &Arc<Context>) {
         let text = format!("evacuate {}", plan.service.name);
         let Ok(lock) = cx.locks.acquire(instance.volume, text, cx.now()) else { continue };
         let (progress, _nobody_reads) = mpsc::channel(1);
-        if let Err(error) = migration::run(cx, lock, &plan, true, progress).await {
+        if let Err(error) = migration::run(cx, lock, &plan, Intent::ForcedMove, progress).await {
             tracing::warn!(
                 service = %plan.service.name,
                 %error,
@@ -328,13 +329,14 @@ async fn stop(cx: &Context, instance: &Instance, lock: &VolumeLock) -> bool {
     lock.pause_reconcile();
     // Another of them may be starting at this moment.
     drop(tokio::time::timeout(STOP_GRACE, cx.settled(instance.volume)).await);
+    let permit = Permit::always(Unconditional::Shutdown);
     let mut all_ended = true;
     for layer in services::stop_order(cx, instance.volume) {
         let stops = layer.into_iter().map(|id| {
             cx.proxy.hold(id);
             cx.readiness.forget(id);
             let grace = cx.map_view().service(&id).map_or(STOP_GRACE, |it| it.spec.stop_grace);
-            cx.engine.stop(id, grace.min(LONGEST_GRACE))
+            cx.engine.stop(id, grace.min(LONGEST_GRACE), &permit)
         });
         for error in join_all(stops).await.into_iter().filter_map(Result::err) {
             if !matches!(error, EngineError::NotHere { .. }) {

@@ -12,6 +12,8 @@ use flocker_gossip::model::{Placement, VolumeSpec, Voters};
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{Reply, Request};
+use crate::agent::service::gate;
+use crate::agent::state::gate::Intent;
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted};
 
 /// How long the answer may wait for the service to serve here.
@@ -55,6 +57,7 @@ pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<P
         Some(gone) => Some(voters(cx, &volume, placement.as_ref(), gone)?),
         None => None,
     };
+    gate::check(cx, Intent::Promote, volume.id)?;
     let forced = voters.is_some();
     tracing::warn!(
         volume = %name,

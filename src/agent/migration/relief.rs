@@ -25,7 +25,9 @@ use crate::agent::placement::pressure::{
     Headroom, LASTING, Offer, Utilization, is_resting, next_rest,
 };
 use crate::agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
-use crate::agent::state::{local_data, updates};
+use crate::agent::service::gate;
+use crate::agent::state::gate::Intent;
+use crate::agent::state::local_data;
 use crate::api::{ApiError, ErrorCode};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(15);
@@ -134,12 +136,11 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
     let mode_of = |unit: &Unit| effective_mode(mode, unit.rules.rebalance, || ended(unit));
     let offer = |least: RebalanceMode| {
         monitor.offer((&cluster, me), &peers, |unit| {
-            let is_updating =
-                view.services_with(unit.volume).any(|it| updates::pending(&view, it).is_some());
             let has_local_data = view
                 .services_with(unit.volume)
                 .any(|service| local_data::path(&view, service.id, cx.me).is_some());
-            let is_free = !is_updating && !has_local_data && !cx.locks.is_locked(unit.volume);
+            let is_free =
+                !has_local_data && gate::check(cx, Intent::MoveForLoad, unit.volume).is_ok();
             is_free && mode_of(unit) >= least && !is_resting(last_move(&view, unit.volume), now)
         })
     };
@@ -214,7 +215,9 @@ async fn carry_out(
 ) -> Result<(), ApiError> {
     ask(cx, offer.to, BalanceRequest::Accept(offer.demand)).await?;
     locked(&cx.balance).monitor.begin();
-    let moved = relocate::perform(cx, unit, (offer.to, &offer.reason), None, rest).await;
+    let moved =
+        relocate::perform(cx, Intent::MoveForLoad, unit, (offer.to, &offer.reason), None, rest)
+            .await;
     locked(&cx.balance).monitor.finish();
     if moved.is_err() {
         locked(&cx.balance).monitor.note_failure(unit.volume);

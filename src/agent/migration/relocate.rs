@@ -24,6 +24,7 @@ use crate::agent::migration;
 use crate::agent::placement::moves::{Cluster, Unit, must_leave};
 use crate::agent::placement::pressure::remaining_rest;
 use crate::agent::state::balance::in_turn;
+use crate::agent::state::gate::Intent;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -169,7 +170,8 @@ async fn relocate(cx: Arc<Context>, unit: Unit, to: StoreId, reason: String) {
             .await;
     }
     if let Err(failed) =
-        perform(&cx, &unit, (to, &reason), home.filter(|it| *it != to), rest_minutes).await
+        perform(&cx, Intent::Move, &unit, (to, &reason), home.filter(|it| *it != to), rest_minutes)
+            .await
     {
         let text = format!("stays on {}, and does not return: {}", cx.name, failed.error.message);
         note_failure(&cx, &unit, failed.error.message);
@@ -200,6 +202,7 @@ impl From<ApiError> for Failed {
 /// Makes a planned move that cuts no work in progress, and records why.
 pub(super) async fn perform(
     cx: &Arc<Context>,
+    intent: Intent,
     unit: &Unit,
     (to, reason): (StoreId, &str),
     home: Option<StoreId>,
@@ -208,7 +211,7 @@ pub(super) async fn perform(
     if unit.has_services {
         let request =
             MoveRequest { service: unit.name.clone(), to: Destination::Node(cx.name_of(to)) };
-        let operation = start_move(cx, &request, false)?;
+        let operation = start_move(cx, &request, intent)?;
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
             let watched = cx.moves.watch(operation, u32::MAX);
@@ -241,8 +244,7 @@ async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(), A
     };
     unused()?;
     let text = format!("move {} to {}", volume.name, cx.name_of(to));
-    let lock = cx.locks.acquire(id, text, cx.now());
-    let lock = lock.map_err(|other| busy(format!("{} is in progress", other.text)))?;
+    let lock = cx.locks.acquire(id, text, cx.now())?;
     migration::add_replica(cx, &volume, to).await?;
     migration::move_idle_volume(cx, &lock, (&volume, to), unused).await
 }

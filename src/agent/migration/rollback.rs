@@ -10,6 +10,7 @@ use flocker_gossip::model::ServiceSpec;
 use tokio::sync::oneshot;
 
 use crate::agent::context::Context;
+use crate::agent::state::gate::{Permit, Unconditional};
 use crate::agent::volume::eligibility::check_can_lead;
 use crate::agent::volume::handover::{self, TAKEOVER_DEADLINE};
 use crate::agent::volume::services;
@@ -97,17 +98,17 @@ async fn give_back(
     to: StoreId,
 ) -> Result<(), ApiError> {
     let text = format!("move {} back to {}", service.name, cx.name_of(to));
-    let lock = cx.locks.acquire(volume, text, cx.now());
-    let lock = lock.map_err(|other| ApiError::new(ErrorCode::Busy, other.text))?;
+    let lock = cx.locks.acquire(volume, text, cx.now())?;
     lock.pause_reconcile();
     cx.settled(volume).await;
     let spec = cx.map_view().volume(&volume).map(|listed| listed.spec.clone());
     let (Some(spec), Some(epoch), None) = (spec, cx.holds(volume), cx.serves(volume)) else {
         return Ok(());
     };
+    let permit = Permit::always(Unconditional::MoveBack);
     for id in services::stop_order(cx, volume).concat() {
         cx.readiness.forget(id);
-        match cx.engine.stop(id, services::grace(cx, id)).await {
+        match cx.engine.stop(id, services::grace(cx, id), &permit).await {
             Ok(_) | Err(EngineError::NotHere { .. }) => {}
             Err(error) => return Err(ApiError::internal(error.to_string())),
         }

@@ -12,26 +12,24 @@ use crate::agent::context::placement::{cluster, unit};
 use crate::agent::migration;
 use crate::agent::placement::eligibility::{Host, Refusal, Role, eligible};
 use crate::agent::placement::moves::Unit;
-use crate::agent::state::ensembles;
+use crate::agent::service::gate;
+use crate::agent::state::gate::Intent;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
 /// Starts a move on this node, the volume's master, and returns at once.
 pub(crate) fn start_move(
     cx: &Arc<Context>,
     request: &MoveRequest,
-    is_forced: bool,
+    intent: Intent,
 ) -> Result<u64, ApiError> {
     let plan = resolve_move(cx, request)?;
-    cx.runs.one_offs.check_move(plan.volume.id, is_forced)?;
+    gate::check(cx, intent, plan.volume.id)?;
     let text = format!("move {} to {}", request.service, cx.name_of(plan.target));
-    let lock = cx.locks.acquire(plan.volume.id, text, cx.now()).map_err(|other| {
-        ApiError::new(ErrorCode::Busy, format!("{} is in progress ({})", other.text, other.step))
-            .hint("wait for it to finish: flocker status")
-    })?;
+    let lock = cx.locks.acquire(plan.volume.id, text, cx.now())?;
     let cx = Arc::clone(cx);
     let moves = Arc::clone(&cx.moves);
     Ok(moves.start(move |lines| async move {
-        let outcome = migration::run(&cx, lock, &plan, is_forced, lines).await;
+        let outcome = migration::run(&cx, lock, &plan, intent, lines).await;
         if let Err(error) = &outcome {
             tracing::warn!(%error, service = %plan.service.name, "the move failed");
         }
@@ -76,19 +74,8 @@ fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("mount a volume or a relative path instead, or add ':ro'"));
     }
-    let view = cx.map_view();
-    if let Some(member) = ensembles::member_with(&view, volume)
-        .filter(|it| view.annotation(&ensembles::emptying_key(it)).is_some())
-    {
-        let error = ApiError::new(
-            ErrorCode::Busy,
-            format!("the replacement of {} is unfinished", member.name),
-        );
-        return Err(
-            error.hint(format!("restart it first: flocker service restart {}", member.name))
-        );
-    }
-    check_jobs(cx, volume)?;
+    // Not even force overrides these.
+    gate::check(cx, Intent::ForcedMove, volume)?;
     // The others would be held for as long as the target waits for it.
     let (running, active) = (cx.instances_of(volume), cx.active_with(volume));
     let is_ready = |it: &&ServiceSpec| {
@@ -103,21 +90,6 @@ fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
             format!("{} is in the same group, and is not ready", unready.name),
         )
         .hint(format!("wait for it, or move without it: flocker service stop {}", unready.name))),
-        None => Ok(()),
-    }
-}
-
-/// Refuses to interrupt a job, or the recording of its result.
-pub(super) fn check_jobs(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
-    let running = cx.instances_of(volume);
-    let is_running = |job: &ServiceSpec| {
-        cx.runs.of(job.id).is_some() || running.iter().any(|it| it.service == job.id)
-    };
-    match cx.services_of(volume).into_iter().find(|it| it.options().job && is_running(it)) {
-        Some(job) => {
-            Err(ApiError::new(ErrorCode::Busy, format!("the job {} is running", job.name))
-                .hint("try again when it has finished"))
-        }
         None => Ok(()),
     }
 }

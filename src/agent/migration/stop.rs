@@ -1,6 +1,5 @@
 //! Stops a drained service for a move, without waiting for its engine to clean up.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::ServiceId;
@@ -10,6 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use super::name_of;
 use crate::agent::config::LONGEST_GRACE;
 use crate::agent::context::{Context, sessions};
+use crate::agent::state::gate::Permit;
 use crate::agent::volume::services;
 use crate::api::ApiError;
 use crate::engine::EngineError;
@@ -44,21 +44,23 @@ pub(super) async fn stop(
     cx: &Context,
     id: ServiceId,
     is_leaving: bool,
+    permit: &Permit,
 ) -> (Result<Option<Clearing>, ApiError>, usize) {
     let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
     let grace = services::grace(cx, id).min(longest);
-    sessions::watch_stop(cx, (id, grace), stop_within(cx, id, grace)).await
+    sessions::watch_stop(cx, (id, grace), stop_within(cx, id, grace, permit.clone())).await
 }
 
 async fn stop_within(
     cx: &Context,
     id: ServiceId,
     grace: Duration,
+    permit: Permit,
 ) -> Result<Option<Clearing>, ApiError> {
     cx.readiness.forget(id);
     cx.network.wake();
-    let engine = Arc::clone(&cx.engine);
-    let mut stopping = async move { engine.stop(id, grace).await.map(drop) }.boxed();
+    let engine = cx.engine.clone();
+    let mut stopping = async move { engine.stop(id, grace, &permit).await.map(drop) }.boxed();
     let stopped = tokio::select! {
         biased;
         stopped = &mut stopping => Some(stopped),

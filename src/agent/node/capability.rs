@@ -32,10 +32,16 @@ pub(crate) enum Capability {
     TimeZones = 11,
     /// They know no architectures, keep no spare images, and cannot pin one that is named by digest.
     Images = 12,
+    /// They replace a volume's data whatever its jobs and the other members do.
+    Gate = 13,
+    /// They hash a service with its current policy, and not with its baseline.
+    Policies = 14,
+    /// They report their problems only as sentences.
+    Findings = 15,
 }
 
 impl Capability {
-    const LAST: Self = Self::Images;
+    const LAST: Self = Self::Findings;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -46,7 +52,10 @@ impl Capability {
             Self::SecretRollback => "roll a secret back",
             Self::MemberChanges => "change one volume of a group",
             Self::Images => "place services by architecture",
+            Self::Gate => "check whether data may be replaced",
+            Self::Policies => "change a policy without a restart",
             Self::Transfers => "transfer files",
+            Self::Findings => "report typed problems",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

@@ -14,7 +14,7 @@ use futures_util::future::{Either, OptionFuture};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::agent::api::reports::own_page;
+use crate::agent::api::reports::{own_findings, own_page};
 use crate::agent::api::{image_pins, project_images, rollout, stats};
 use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
@@ -25,9 +25,10 @@ use crate::agent::migration::replace;
 use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{connections, estimate, promote, relief, rollback};
 use crate::agent::rpc::{self, AddedRequest, Reply, Request};
-use crate::agent::service::turns;
+use crate::agent::service::{gate, turns};
 use crate::agent::service::{images, progress, stateless};
 use crate::agent::snapshot::{members, operations, scrub, verify};
+use crate::agent::state::gate::Intent;
 use crate::agent::state::lifecycle::schedule::History;
 use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
 use crate::api::{ApiError, ErrorCode, EventEntry, MoveRequest};
@@ -93,6 +94,9 @@ impl Handler for RpcServer {
                     Either::Right(AddedRequest::InspectImage(request)) => {
                         return rpc::encode(&project_images::own(&cx, &request).await);
                     }
+                    Either::Right(AddedRequest::ReportWithFindings) => {
+                        return rpc::encode(&(own_page(&cx, None).await, own_findings(&cx)));
+                    }
                     Either::Right(AddedRequest::MeasureLocalData) => {
                         return rpc::encode(&local_data::refresh(&cx).await);
                     }
@@ -102,6 +106,10 @@ impl Handler for RpcServer {
                     Either::Right(AddedRequest::JobVersion(id, version)) => {
                         cx.until_map(|view| History::of(view, id).version >= version).await;
                         return rpc::encode(&History::of(&cx.map_view(), id).version);
+                    }
+                    Either::Right(AddedRequest::MayReplaceData { volume, takes_turn }) => {
+                        let answer = gate::answer_ahead(&cx, volume, takes_turn).await;
+                        answer.map_or_else(Reply::Refused, |()| Reply::Done)
                     }
                     Either::Right(AddedRequest::Replace(request)) => {
                         Box::pin(replace::run(&cx, request))
@@ -138,8 +146,8 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
     match request {
         Request::Report => Ok(Reply::Report(own_page(cx, None).await)),
         Request::ReportAfter(volume) => Ok(Reply::Report(own_page(cx, Some(volume)).await)),
-        Request::StartMove(request) => start_move(cx, &request, false).map(started),
-        Request::ForceMove(request) => start_move(cx, &request, true).map(started),
+        Request::StartMove(request) => start_move(cx, &request, Intent::Move).map(started),
+        Request::ForceMove(request) => start_move(cx, &request, Intent::ForcedMove).map(started),
         Request::Forecast(request) => forecast(cx, &request).await,
         Request::Connections(volume) => {
             Ok(Reply::Connections(connections::inspected(cx, volume).await))
@@ -276,7 +284,7 @@ async fn give_up_copy(
         ));
     };
     // Until it is gone the copy must not be made writable.
-    let Some(_exclusive) = cx.exclusive(volume) else {
+    let Some(_exclusive) = cx.locks.begin_step(volume) else {
         let text = format!("the replica on {} is busy", cx.name);
         return Err(ApiError::new(ErrorCode::Busy, text));
     };

@@ -247,7 +247,7 @@ async fn take(cx: &Arc<Context>, volume: &VolumeSpec, id: &str) -> Result<Option
         by_hand_alone(cx, volume).await?;
     }
     // No service is started meanwhile, and none of this node's copies changes.
-    let Some(_exclusive) = cx.exclusive(volume.id) else { return Ok(None) };
+    let Some(_exclusive) = cx.locks.begin_step(volume.id) else { return Ok(None) };
     if cx.service_of(volume.id).is_some() || cx.instance_of(volume.id).is_some() {
         return Ok(None);
     }

@@ -28,6 +28,10 @@ pub(crate) enum AddedRequest {
     InspectImage(Box<InspectImage>),
     /// Measures the files outside volumes now. Answered with the annotations that this has set.
     MeasureLocalData,
+    /// Answered with the first page of the receiver's report, and its findings about itself.
+    ReportWithFindings,
+    /// Refused if the volume's data must not be replaced now. Otherwise its member keeps the turn for a moment.
+    MayReplaceData { volume: VolumeId, takes_turn: bool },
 }
 
 /// Replaces members with their state in a snapshot, or removes them.

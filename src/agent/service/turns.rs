@@ -1,11 +1,11 @@
-//! Lets the members of a set or an ensemble restart and move one at a time: see [`turns`].
+//! Lets the members of a set or an ensemble restart and move one at a time: [`Member`] has the rules.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{Name, ServiceId, VolumeId};
+use flocker_base::{Name, ServiceId};
 use flocker_gossip::control::Kind;
 use flocker_gossip::model::{FailureAction, ServiceSpec};
 use futures_util::future::join_all;
@@ -15,11 +15,13 @@ mod tests;
 
 use crate::agent::context::capabilities::Capability;
 use crate::agent::context::{Context, capabilities};
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::{self, AddedRequest, MemberState};
+use crate::agent::service::gate;
+use crate::agent::state::gate::{Facts, Intent, Obstacle, may_disrupt};
 use crate::agent::state::lifecycle::Phase;
-use crate::agent::state::turns::{self, Claim, Grant, Others};
+use crate::agent::state::turns::{Claim, Grant, Member, Wait};
 use crate::agent::state::{ensembles, lifecycle, updates};
-use crate::api::{ApiError, ErrorCode};
 use crate::engine::Instance;
 use crate::supervisor::Supervisor;
 
@@ -28,11 +30,9 @@ const SETTLE: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a restart keeps the turn if the new instance becomes neither healthy nor unhealthy.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a move waits for its turn.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause varies, so that two nodes that have withdrawn do not claim at once again.
-async fn pause(cx: &Context) {
+pub(super) async fn pause(cx: &Context) {
     let jitter = blake3::hash(format!("{} {:?}", cx.me, cx.now()).as_bytes()).as_bytes()[0];
     tokio::time::sleep(Duration::from_millis(200 + u64::from(jitter))).await;
 }
@@ -49,7 +49,6 @@ fn wants_restart(cx: &Context, service: &ServiceSpec) -> bool {
     !cx.is_current(&service) && cx.is_active(&service) && cx.images.suffice_for(&service)
 }
 
-/// The ensemble loses nothing if it goes down, and a new definition may be what it needs.
 fn is_broken(cx: &Context, instance: &Instance) -> bool {
     let condition = cx.readiness.condition(instance.service, instance.epoch);
     condition.is_unhealthy()
@@ -80,7 +79,7 @@ pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
     // In this order: a claim ends only after its instance has stopped being healthy.
     let (is_claimed, view) = (cx.turns.is_claimed(id), cx.map_view());
     let Some(service) = view.service(&id).map(|it| &it.spec) else { return MemberState::default() };
-    let delay = Duration::from_millis(service.options().behaviour().update_delay_ms);
+    let delay = Duration::from_millis(service.options().policy().update_delay_ms);
     let (runs, pending) = (instance(cx, id).is_some(), updates::pending(&view, service));
     let healthy_for =
         cx.readiness.healthy_since(id).filter(|_| runs).map(|it| cx.now().saturating_since(it));
@@ -140,62 +139,25 @@ async fn ask_others(cx: &Context, service: &ServiceSpec) -> Vec<(Name, Option<Me
     others.into_iter().map(|(it, state)| (it.name.clone(), state)).collect()
 }
 
-fn obstacle(cx: &Context, service: &ServiceSpec, others: &Others) -> Option<String> {
-    if instance(cx, service.id).is_none_or(|it| is_broken(cx, &it)) {
-        // Its check may be at fault, so it is not given up for a definition that does not even start.
-        let crashing = others.iter().find(|(_, state)| state.is_some_and(|it| it.is_crashing));
-        if let Some((name, _)) = crashing
-            && service.options().member_of().is_some()
-            && serves(cx, service.id)
-            && updates::policy(&cx.map_view(), service.id).failure_action != FailureAction::Continue
-        {
-            return Some(format!("{name} does not start with its new definition"));
-        }
-        // A failed update may be what has broken it, and must not spread.
-        let is_guarded =
-            updates::pending(&cx.map_view(), service).is_some_and(|it| it.update.reversible);
-        // So may another member's restart, through the election that it causes.
-        let is_taken = others.iter().any(|(_, state)| state.is_some_and(|it| it.is_claimed));
-        return turns::set_obstacle(others, 1).filter(|_| is_guarded || is_taken);
-    }
-    match service.options().member_of() {
-        Some(_) => turns::ensemble_obstacle(others),
-        None => turns::set_obstacle(
-            others,
-            service.options().behaviour().update_parallelism.unwrap_or(1),
-        ),
-    }
-}
-
-/// Waits until the member that uses a volume may move, if a member does.
-pub(crate) async fn for_move(cx: &Context, volume: VolumeId) -> Result<Option<Claim>, ApiError> {
-    let Some(service) = ensembles::member_with(&cx.map_view(), volume).cloned() else {
-        return Ok(None);
-    };
-    let (deadline, name) = (cx.now() + MOVE_TIMEOUT, &service.name);
-    loop {
-        let claim = cx.turns.claim(service.id);
-        let others = ask_others(cx, &service).await;
-        // On its new node it would start with the new definition.
-        let is_outdated =
-            updates::pending(&cx.map_view(), &service).is_some() && !cx.is_current(&service);
-        let Some(why) = obstacle(cx, &service, &others)
-            .or_else(|| turns::majority_obstacle(&others).filter(|_| serves(cx, service.id)))
-            .or(is_outdated.then(|| "its update is pending".to_owned()))
-        else {
-            return Ok(Some(claim));
-        };
-        drop(claim);
-        if cx.now() >= deadline {
-            let error = ApiError::new(
-                ErrorCode::Busy,
-                format!("member {name} must not go down now: {why}"),
-            );
-            return Err(error.hint(
-                "wait for the other members, or risk an outage with 'flocker move --force'",
-            ));
-        }
-        pause(cx).await;
+/// Asks the other members. The claim is made before, so that they see it.
+pub(super) async fn consult(cx: &Context, service: &ServiceSpec, claim: Claim) -> Member {
+    let others = ask_others(cx, service).await;
+    let view = cx.map_view();
+    let pending = updates::pending(&view, service);
+    let parallelism = service.options().policy().update_parallelism.unwrap_or(1);
+    Member {
+        name: service.name.clone(),
+        claim,
+        parallelism: service.options().ensemble().is_none().then_some(parallelism),
+        is_stopped: service.stopped,
+        is_broken: instance(cx, service.id).is_none_or(|it| is_broken(cx, &it)),
+        serves: serves(cx, service.id),
+        is_primary: cx.network.is_primary(service.id),
+        is_outdated: pending.is_some() && !cx.is_current(service),
+        is_reversible: pending.is_some_and(|it| it.update.reversible),
+        ignores_failures: updates::policy(&view, service.id).failure_action
+            == FailureAction::Continue,
+        others,
     }
 }
 
@@ -215,6 +177,7 @@ async fn run(cx: Arc<Context>) {
     let mut concurrent: HashMap<ServiceId, HashSet<u64>> = HashMap::new();
     loop {
         pause(&cx).await;
+        cx.turns.expire(cx.now());
         let (view, mut outdated) = (cx.map_view(), locked(&cx.instances).clone());
         outdated.retain(|it| {
             view.service(&it.service)
@@ -255,14 +218,15 @@ async fn try_restart(
     instance: &Instance,
     concurrent: &mut HashSet<u64>,
 ) {
-    let claim = wants_restart(cx, service).then(|| cx.turns.claim(service.id));
-    let (others, view) = (ask_others(cx, service).await, cx.map_view());
-    let states = || others.iter().filter_map(|(name, state)| Some((name, (*state)?)));
-    concurrent.extend(states().filter_map(|(_, it)| it.pending));
+    let is_due = wants_restart(cx, service);
+    // A member that cannot restart yet only follows the others' updates, under a claim that nobody sees.
+    let claim = if is_due { cx.turns.claim(service.id) } else { Claim::default() };
+    let member = consult(cx, service, claim).await;
+    let view = cx.map_view();
+    concurrent.extend(member.others.iter().filter_map(|(_, state)| state.as_ref()?.pending));
     if let Some(own) = updates::pending(&view, service).filter(|it| it.update.reversible)
-        && let Some((name, _)) = states().find(|(_, it)| {
-            it.failed.is_some_and(|id| id >= own.update.id || concurrent.contains(&id))
-        })
+        && let Some(name) = member
+            .first(|it| it.failed.is_some_and(|id| id >= own.update.id || concurrent.contains(&id)))
     {
         return cx.update_failures.exited(
             &view,
@@ -270,24 +234,21 @@ async fn try_restart(
             &format!("it was not tried, because that of {name} failed"),
         );
     }
-    // The primary goes last, so that there is one election. If it is unhealthy, the others wait for it.
-    let defers = cx.network.is_primary(service.id)
-        && !is_broken(cx, instance)
-        && states().any(|(_, it)| it.is_waiting);
-    match (claim.filter(|_| !defers), obstacle(cx, service, &others)) {
-        (Some(claim), None) => {
-            let grant = Grant {
-                _claim: claim,
-                failures: cx.readiness.failures(service.id),
-                since: cx.now(),
-            };
+    if !is_due {
+        return;
+    }
+    let facts = Facts { claimant: Some(member), ..gate::facts(cx, instance.volume, |_| true) };
+    match may_disrupt(&facts, Intent::Restart) {
+        Ok(permit) => {
+            let grant =
+                Grant { permit, failures: cx.readiness.failures(service.id), since: cx.now() };
             locked(&cx.turns.granted).insert((service.id, instance.pid), grant);
             cx.wake.for_volume(instance.volume);
         }
-        (Some(_), Some(why)) => {
+        Err(Obstacle::Turn(_, why)) if why != Wait::Primary => {
             let text = format!("the restart of {} waits: {why}", service.name);
             cx.events.add_news(cx.clock.wall(), "service.waiting", service.name.as_str(), text);
         }
-        (None, _) => {}
+        Err(_) => {}
     }
 }

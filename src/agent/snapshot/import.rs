@@ -15,6 +15,8 @@ use indicatif::HumanBytes;
 use super::operations::{blocking, spec};
 use crate::agent::catalog::selector::format_time;
 use crate::agent::context::Context;
+use crate::agent::service::gate;
+use crate::agent::state::gate::{Intent, Permit};
 use crate::agent::state::groups;
 use crate::agent::state::locks::VolumeLock;
 use crate::agent::volume::{services, staging};
@@ -42,6 +44,7 @@ pub(super) struct Session {
     // In this order: snapshots resume before services can start.
     pause: Option<SnapshotPause>,
     lock: VolumeLock,
+    permit: Permit,
 }
 
 fn not_master(cx: &Context) -> ApiError {
@@ -121,6 +124,15 @@ pub(super) async fn check_space(
     ))
 }
 
+fn check_unused(cx: &Context, volume: &VolumeSpec, mode: &Mode) -> Result<(), ApiError> {
+    let may_stop = matches!(mode, Mode::Replace { restart: true, .. });
+    let active = cx.active_with(volume.id);
+    let Some(service) = active.first().filter(|_| !may_stop) else { return Ok(()) };
+    let text = format!("volume {} is in use by the service {}", volume.name, service.name);
+    Err(ApiError::new(ErrorCode::Busy, text)
+        .hint("add --restart to stop its services during the import, or stop them first"))
+}
+
 impl Session {
     pub(super) const fn volume_id(&self) -> VolumeId {
         self.volume.id
@@ -132,15 +144,9 @@ impl Session {
         check_limit(&volume, import.bytes)?;
         check_space(cx, Some(volume.id), import.pool_bytes, 0).await?;
         let text = format!("import into {}", volume.name);
-        let lock = cx.locks.acquire(volume.id, text, cx.now()).map_err(|other| {
-            ApiError::new(
-                ErrorCode::Busy,
-                format!("{} is in progress ({})", other.text, other.step),
-            )
-            .hint("wait for it to finish: flocker status")
-        })?;
-        lock.pause_reconcile();
-        cx.settled(volume.id).await;
+        check_unused(cx, &volume, &import.mode)?;
+        let intent = if import.takes_turn { Intent::ReplaceData } else { Intent::RestoreProject };
+        let (lock, permit) = gate::enter(cx, intent, volume.id, text).await?;
         let (cx, mode) = (Arc::clone(cx), import.mode);
         let mut session = Self {
             cx,
@@ -152,6 +158,7 @@ impl Session {
             is_restore: false,
             pause: None,
             lock,
+            permit,
         };
         session.stop_services().await?;
         match session.mode.clone() {
@@ -171,16 +178,10 @@ impl Session {
 
     async fn stop_services(&self) -> Result<(), ApiError> {
         let (cx, volume) = (&self.cx, &self.volume);
-        cx.refresh_instances().await;
-        cx.docker_volumes.unused(&cx.name, volume)?;
-        let active = cx.active_with(volume.id);
-        let may_stop = matches!(self.mode, Mode::Replace { restart: true, .. });
-        if let Some(service) = active.first().filter(|_| !may_stop) {
-            let text = format!("volume {} is in use by the service {}", volume.name, service.name);
-            return Err(ApiError::new(ErrorCode::Busy, text)
-                .hint("add --restart to stop its services during the import, or stop them first"));
-        }
-        let stopped = services::stop_all(cx, volume.id).await;
+        // Both may have changed during the wait for the permit.
+        self.require_lease()?;
+        check_unused(cx, volume, &self.mode)?;
+        let stopped = services::stop_all(cx, volume.id, &self.permit).await;
         cx.refresh_instances().await;
         stopped.map_err(|error| ApiError::internal(format!("cannot stop its service: {error}")))
     }

@@ -19,6 +19,7 @@ use crate::agent::catalog::selector::{self, format_time};
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{AddedRequest, ResetMembers};
+use crate::agent::state::gate::Permit;
 use crate::agent::state::groups;
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
 use crate::engine::layout;
@@ -112,7 +113,7 @@ pub(crate) fn start(cx: &Arc<Context>, reset: ResetMembers) -> u64 {
             None => ("remove", "volume.member-removed"),
         };
         let what = format!("{what} {}", listed(&reset.members, &volume.name));
-        let change = Box::pin(replace(&cx, &volume, reset));
+        let change = |permit| Box::pin(replace(&cx, &volume, reset, permit));
         let done = Box::pin(while_stopped(&cx, &volume, what, &told, change)).await?;
         cx.events.add(cx.clock.wall(), kind, volume.name.as_str(), done.text.clone());
         Ok(done)
@@ -124,6 +125,7 @@ async fn replace(
     cx: &Arc<Context>,
     volume: &VolumeSpec,
     ResetMembers { members, from, .. }: ResetMembers,
+    permit: Permit,
 ) -> Result<VolumeChanged, ApiError> {
     let (id, name) = (volume.id, &volume.name);
     let taken = Box::pin(cx.replicator.snapshot_as_is(id)).await;
@@ -131,7 +133,7 @@ async fn replace(
     let newest = blocking(cx, move |backend| Ok(backend.list(id)?.pop())).await?;
     let Some(newest) = newest else { return Ok(changed(name, format!("volume {name} is empty"))) };
     // A rollback to the present state changes no file, and makes the branch.
-    let (_, kept) = branch_and_return(cx, volume, newest.guid).await?;
+    let (_, kept) = branch_and_return(cx, volume, newest.guid, &permit).await?;
     let done = if from.is_some() { "rolled back" } else { "removed" };
     let text = format!(
         "{} was {done}; its previous state is kept as branch {kept}",

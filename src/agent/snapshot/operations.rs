@@ -16,7 +16,6 @@ use crate::agent::context::error::of_backend;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::migration;
 use crate::agent::rpc::{Reply, Request, SnapshotCommand};
-use crate::agent::state::locks::VolumeLock;
 use crate::api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 use crate::task::spawn_blocking;
 
@@ -207,18 +206,6 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
     Ok(VolumeChanged { snapshot: newest, warnings, ..changed(&volume.name, text) })
 }
 
-/// Takes the volume's operation lock.
-pub(super) fn lock_volume(
-    cx: &Context,
-    volume: &VolumeSpec,
-    text: String,
-) -> Result<VolumeLock, ApiError> {
-    cx.locks.acquire(volume.id, text, cx.now()).map_err(|other| {
-        ApiError::new(ErrorCode::Busy, format!("{} is in progress ({})", other.text, other.step))
-            .hint("wait for it to finish: flocker status")
-    })
-}
-
 async fn lend(
     cx: &Arc<Context>,
     volume: VolumeId,
@@ -240,7 +227,7 @@ async fn lend(
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("use it on a node with the same kind of storage: flocker node ls -o wide"));
     }
-    let lock = lock_volume(cx, &volume, format!("move {} to {name}", volume.name))?;
+    let lock = cx.locks.acquire(volume.id, format!("move {} to {name}", volume.name), cx.now())?;
     told.step("give", "copying the volume to the target node");
     migration::add_replica(cx, &volume, to).await?;
     let unused = || {

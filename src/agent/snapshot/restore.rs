@@ -11,10 +11,11 @@ use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_replicate::{BackendError, BranchInfo, Guid, Keep, tree};
 
 use super::changed;
-use super::operations::{StepReporter, blocking, leads, lock_volume, spec};
+use super::operations::{StepReporter, blocking, leads, spec};
 use crate::agent::catalog::selector::format_time;
 use crate::agent::context::Context;
-use crate::agent::service::updates;
+use crate::agent::service::{gate, updates};
+use crate::agent::state::gate::{Intent, Permit};
 use crate::agent::state::{backups, groups};
 use crate::agent::volume::services;
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
@@ -25,25 +26,22 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `change` while the volume's services are stopped and their requests are held. Afterwards it
 /// replicates the volume, and waits for the services. `what` names the operation in status.
-pub(super) async fn while_stopped(
+pub(super) async fn while_stopped<F: Future<Output = Result<VolumeChanged, ApiError>>>(
     cx: &Arc<Context>,
     volume: &VolumeSpec,
     what: String,
     told: &StepReporter<'_>,
-    change: impl Future<Output = Result<VolumeChanged, ApiError>>,
+    change: impl FnOnce(Permit) -> F,
 ) -> Result<VolumeChanged, ApiError> {
     leads(cx, volume)?;
-    let lock = lock_volume(cx, volume, what)?;
-    lock.pause_reconcile();
-    cx.settled(volume.id).await;
-    cx.refresh_instances().await;
-    cx.docker_volumes.unused(&cx.name, volume)?;
+    let (lock, permit) = gate::enter(cx, Intent::ReplaceData, volume.id, what).await?;
+    leads(cx, volume)?;
     let service = cx.active_with(volume.id).into_iter().next();
     // A service that was removed a moment ago may still run.
     if service.is_some() || cx.instance_of(volume.id).is_some() {
         told.step("stop", "stopping the service; requests are held");
         lock.set_step("stopping the service");
-        let stopped = services::stop_all(cx, volume.id).await;
+        let stopped = services::stop_all(cx, volume.id, &permit).await;
         stopped.map_err(|e| ApiError::internal(format!("cannot stop its service: {e}")))?;
     }
     cx.refresh_instances().await;
@@ -54,7 +52,7 @@ pub(super) async fn while_stopped(
     }
     told.step("roll-back", "replacing the files");
     lock.set_step("replacing the files");
-    let done = change.await;
+    let done = change(permit).await;
     let refreshed = cx.replicator.refresh(volume.id).await;
     // If no service writes to the volume, nothing else would update the replicas.
     if done.is_ok()
@@ -92,10 +90,10 @@ pub(super) async fn rollback(
     to: Guid,
     told: &StepReporter<'_>,
 ) -> Result<VolumeChanged, ApiError> {
-    let volume = spec(cx, volume)?;
+    let volume = &spec(cx, volume)?;
     let name = &volume.name;
-    let change = async {
-        let (head, kept) = branch_and_return(cx, &volume, to).await?;
+    let change = |permit| async move {
+        let (head, kept) = branch_and_return(cx, volume, to, &permit).await?;
         if backups::awaits_restore(&cx.map_view(), volume.id) {
             // The user has given the restore up.
             crate::agent::backup::store(cx, vec![backups::end_restore(volume.id)]).await?;
@@ -104,7 +102,7 @@ pub(super) async fn rollback(
             format!("volume {name} was rolled back; its previous state is kept as branch {kept}");
         Ok(VolumeChanged { snapshot: Some(head), kept: Some(kept), ..changed(name, text) })
     };
-    let done = while_stopped(cx, &volume, format!("roll back {name}"), told, change).await?;
+    let done = while_stopped(cx, volume, format!("roll back {name}"), told, change).await?;
     cx.events.add(cx.clock.wall(), "volume.rolled-back", name.as_str(), done.text.clone());
     Ok(done)
 }
@@ -115,6 +113,7 @@ pub(super) async fn branch_and_return(
     cx: &Arc<Context>,
     volume: &VolumeSpec,
     to: Guid,
+    _permit: &Permit,
 ) -> Result<(String, String), ApiError> {
     let keep = Keep {
         name: backup_name(cx),
@@ -157,12 +156,13 @@ pub(super) async fn path(
         is_mounted |= sources.iter().any(|source| source.starts_with(OsStr::from_bytes(&path)));
     }
     let what = format!("restore {} in {}", tree::shown(&path), volume.name);
-    let change = copy(cx, &volume, from, path, is_mounted);
+    let change = |permit| copy(cx, &volume, from, path, is_mounted, permit);
     if is_mounted {
         return while_stopped(cx, &volume, what, told, change).await;
     }
+    let (permit, _) = gate::wait(cx, Intent::RestoreFiles, volume.id).await?;
     told.step("restore", "copying files from the snapshot");
-    change.await
+    change(permit).await
 }
 
 /// The paths in its volume that a service's container has mounted, those for its image's `VOLUME`s included.
@@ -192,6 +192,7 @@ async fn copy(
     open: tree::Opener,
     path: Vec<u8>,
     is_locked: bool,
+    _permit: Permit,
 ) -> Result<VolumeChanged, ApiError> {
     let (id, name, shown, aside) = (volume.id, &volume.name, tree::shown(&path), backup_name(cx));
     let all = Arc::clone(cx);

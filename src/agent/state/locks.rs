@@ -1,16 +1,19 @@
 //! Per-volume operation locks. One operation at a time holds a volume's lock, and it may pause
-//! reconciliation of that volume. Dropping the guard releases the lock.
+//! reconciliation of that volume. Reconciliation has a slot of its own, for one step at a time.
+//! Dropping a guard releases what it holds.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, VolumeId};
 
 use super::wakeups::Wake;
+use crate::api::{ApiError, ErrorCode};
 
-/// What has a volume in hand.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The holder of a volume's lock.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text} is in progress ({step})")]
 pub(crate) struct Operation {
     /// Its number, unique on this node since its start.
     pub(crate) number: u64,
@@ -24,7 +27,13 @@ pub(crate) struct Operation {
     pub(crate) paused: bool,
 }
 
-/// The volumes in hand.
+impl From<Operation> for ApiError {
+    fn from(other: Operation) -> Self {
+        Self::new(ErrorCode::Busy, other.to_string()).hint("wait for it to finish: flocker status")
+    }
+}
+
+/// The locks of all volumes.
 #[derive(Clone, Debug)]
 pub(crate) struct VolumeLocks {
     held: Arc<Mutex<LockTable>>,
@@ -38,6 +47,7 @@ const PLACING: usize = 64;
 #[derive(Debug, Default)]
 struct LockTable {
     volumes: HashMap<VolumeId, Operation>,
+    stepping: BTreeSet<VolumeId>,
     next: u64,
 }
 
@@ -79,6 +89,20 @@ impl VolumeLocks {
         Ok(VolumeLock { locks: self.clone(), volume })
     }
 
+    /// Keeps other steps from the volume. `None` while one is under way.
+    pub(crate) fn begin_step(&self, volume: VolumeId) -> Option<StepGuard> {
+        let is_free = self.lock().stepping.insert(volume);
+        is_free.then(|| StepGuard { locks: self.clone(), volume })
+    }
+
+    pub(crate) fn has_step(&self, volume: VolumeId) -> bool {
+        self.lock().stepping.contains(&volume)
+    }
+
+    pub(crate) fn holder(&self, volume: VolumeId) -> Option<Operation> {
+        self.lock().volumes.get(&volume).cloned()
+    }
+
     /// Whether the volume has to be left alone.
     pub(crate) fn is_paused(&self, volume: VolumeId) -> bool {
         self.lock().volumes.get(&volume).is_some_and(|o| o.paused)
@@ -100,11 +124,25 @@ impl VolumeLocks {
     }
 }
 
-/// A volume in hand, until dropped.
+/// A step of the reconcile loop, or other short work that excludes one.
+#[derive(Debug)]
+pub(crate) struct StepGuard {
+    locks: VolumeLocks,
+    pub(crate) volume: VolumeId,
+}
+
+impl Drop for StepGuard {
+    fn drop(&mut self) {
+        self.locks.lock().stepping.remove(&self.volume);
+        self.locks.wake.for_volume(self.volume);
+    }
+}
+
+/// An operation's lock on a volume.
 #[derive(Debug)]
 pub(crate) struct VolumeLock {
     locks: VolumeLocks,
-    volume: VolumeId,
+    pub(crate) volume: VolumeId,
 }
 
 impl VolumeLock {

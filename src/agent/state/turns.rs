@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Name, ServiceId};
 
+use super::gate::Permit;
 use crate::agent::rpc::MemberState;
 
 /// A claim, which ends when its last copy is dropped.
@@ -17,7 +18,7 @@ pub(crate) type Claim = Arc<()>;
 /// The turn of an instance. It lasts until the successor is healthy or has failed.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
-    pub(crate) _claim: Claim,
+    pub(crate) permit: Permit,
     /// The service's failures before it.
     pub(crate) failures: u64,
     pub(crate) since: BootTime,
@@ -26,6 +27,8 @@ pub(crate) struct Grant {
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     claims: Mutex<HashMap<ServiceId, Weak<()>>>,
+    /// The claims that are kept until a deadline.
+    reserved: Mutex<Vec<(Claim, BootTime)>>,
     /// The instances that may restart, by service and process.
     pub(crate) granted: Mutex<HashMap<(ServiceId, u32), Grant>>,
 }
@@ -39,65 +42,109 @@ impl Turns {
         claim
     }
 
+    pub(crate) fn reserve(&self, claim: Claim, until: BootTime) {
+        locked(&self.reserved).push((claim, until));
+    }
+
+    pub(crate) fn expire(&self, now: BootTime) {
+        locked(&self.reserved).retain(|(_, until)| now < *until);
+    }
+
     pub(crate) fn is_claimed(&self, service: ServiceId) -> bool {
         locked(&self.claims).get(&service).is_some_and(|it| it.strong_count() > 0)
     }
 }
 
-/// The other members. One has no state if it is stopped, or its node does not respond.
-pub(crate) type Others = [(Name, Option<MemberState>)];
-
-/// Why a member of a plain set must wait. Pure.
-pub(crate) fn set_obstacle(others: &Others, parallelism: u16) -> Option<String> {
-    let mut busy = others.iter().filter(|(_, state)| state.is_some_and(|it| it.is_busy));
-    busy.nth(parallelism.checked_sub(1)?.into()).map(|(name, _)| format!("{name} goes first"))
+/// Why it is not a member's turn.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Wait {
+    #[error("it has not had its turn")]
+    Unclaimed,
+    #[error("{0} goes first")]
+    After(Name),
+    #[error("{0} is not healthy yet")]
+    Unhealthy(Name),
+    #[error("{0} is down, so no majority would remain")]
+    NoMajority(Name),
+    #[error("{0} does not start with its new definition")]
+    Crashing(Name),
+    #[error("its update is pending")]
+    Outdated,
+    #[error("the primary goes last")]
+    Primary,
 }
 
-/// Why a healthy member of an ensemble must wait. Pure.
-pub(crate) fn ensemble_obstacle(others: &Others) -> Option<String> {
-    if let Some((name, _)) = others.iter().find(|(_, state)| state.is_some_and(|it| !it.is_up)) {
-        return Some(format!("{name} is not healthy yet"));
-    }
-    majority_obstacle(others).or_else(|| set_obstacle(others, 1))
+/// A member that claims the turn. Its methods are pure.
+#[derive(Clone, Debug)]
+pub(crate) struct Member {
+    pub(crate) name: Name,
+    pub(crate) claim: Claim,
+    /// How many of a plain set restart at once. `None` in an ensemble.
+    pub(crate) parallelism: Option<u16>,
+    /// The operator has stopped it.
+    pub(crate) is_stopped: bool,
+    /// It does not run or is unhealthy, so a new definition may be what it needs.
+    pub(crate) is_broken: bool,
+    /// It takes connections, whatever its health check says.
+    pub(crate) serves: bool,
+    pub(crate) is_primary: bool,
+    /// It does not run the definition of its pending update yet.
+    pub(crate) is_outdated: bool,
+    /// It has a pending update that can be rolled back.
+    pub(crate) is_reversible: bool,
+    /// Its updates continue after a failure.
+    pub(crate) ignores_failures: bool,
+    /// One has no state if it is stopped, or its node does not respond.
+    pub(crate) others: Vec<(Name, Option<MemberState>)>,
 }
 
-/// Whether too many members are stopped or unreachable for another to go down. Pure.
-pub(crate) fn majority_obstacle(others: &Others) -> Option<String> {
-    let (up, size) = (others.iter().filter(|(_, state)| state.is_some()).count(), others.len() + 1);
-    let down = others.iter().find(|(_, state)| state.is_none()).filter(|_| up * 2 <= size);
-    down.map(|(name, _)| format!("{name} is down, so no majority would remain"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Up, busy, recovering or down.
-    fn others(states: &str) -> Vec<(Name, Option<MemberState>)> {
-        let state =
-            |c| MemberState { is_up: c != 'r', is_busy: c == 'b', ..MemberState::default() };
-        states
-            .chars()
-            .map(|c| (Name::new("db").expect("a name"), (c != 'd').then(|| state(c))))
-            .collect()
+impl Member {
+    pub(super) fn restart_wait(&self) -> Option<Wait> {
+        // The primary goes last, so that there is one election. If it is unhealthy, the others wait for it.
+        let defers = self.is_primary && !self.is_broken && self.first(|it| it.is_waiting).is_some();
+        defers.then_some(Wait::Primary).or_else(|| self.wait())
     }
 
-    #[test]
-    fn one_member_goes_at_a_time_and_never_the_majority() {
-        for states in ["", "u", "uu", "uuud"] {
-            assert_eq!(ensemble_obstacle(&others(states)), None, "{states}");
-        }
-        for states in ["d", "ub", "ur", "ud", "uud", "uuur", "uuub", "uudd"] {
-            assert!(ensemble_obstacle(&others(states)).is_some(), "{states}");
-        }
+    /// For an operation on its volume, after which an outdated member would start with the new definition.
+    pub(super) fn operation_wait(&self) -> Option<Wait> {
+        self.wait()
+            .or_else(|| self.majority_wait().filter(|_| self.serves))
+            .or_else(|| self.is_outdated.then_some(Wait::Outdated))
     }
 
-    #[test]
-    fn a_set_waits_only_for_its_parallelism() {
-        for (states, parallelism, waits) in
-            [("rd", 1, false), ("ub", 1, true), ("ub", 2, false), ("bb", 2, true), ("bb", 0, false)]
-        {
-            assert_eq!(set_obstacle(&others(states), parallelism).is_some(), waits, "{states}");
+    pub(super) fn first_down(&self) -> Option<&Name> {
+        self.others.iter().find(|(_, state)| state.is_none()).map(|(name, _)| name)
+    }
+
+    /// The first other member whose state passes this test.
+    pub(crate) fn first(&self, test: impl Fn(MemberState) -> bool) -> Option<Name> {
+        self.others.iter().find(|(_, state)| state.is_some_and(&test)).map(|(name, _)| name.clone())
+    }
+
+    fn wait(&self) -> Option<Wait> {
+        if self.is_broken {
+            // Its check may be at fault, so it is not given up for a definition that does not even start.
+            let is_useful = self.parallelism.is_none() && self.serves && !self.ignores_failures;
+            let crashing = self.first(|it| is_useful && it.is_crashing).map(Wait::Crashing);
+            // A failed update may have broken it, or the election after another member's restart.
+            let is_guarded = self.is_reversible || self.first(|it| it.is_claimed).is_some();
+            return crashing.or_else(|| self.busy_wait(1).filter(|_| is_guarded));
         }
+        if let Some(parallelism) = self.parallelism {
+            return self.busy_wait(parallelism);
+        }
+        let unhealthy = self.first(|it| !it.is_up).map(Wait::Unhealthy);
+        unhealthy.or_else(|| self.majority_wait()).or_else(|| self.busy_wait(1))
+    }
+
+    fn busy_wait(&self, parallelism: u16) -> Option<Wait> {
+        let mut busy = self.others.iter().filter(|(_, state)| state.is_some_and(|it| it.is_busy));
+        busy.nth(parallelism.checked_sub(1)?.into()).map(|(name, _)| Wait::After(name.clone()))
+    }
+
+    fn majority_wait(&self) -> Option<Wait> {
+        let up = self.others.iter().filter(|(_, state)| state.is_some()).count();
+        let size = self.others.len() + 1;
+        self.first_down().filter(|_| up * 2 <= size).cloned().map(Wait::NoMajority)
     }
 }

@@ -36,6 +36,7 @@ use crate::agent::placement::repair::Repair;
 use crate::agent::service::monitor::Monitors;
 use crate::agent::state::instance::Retry;
 use crate::agent::state::instance::limits::WITH_VOLUME;
+use crate::agent::state::locks::StepGuard;
 use crate::task::SpawnBoxed as _;
 
 /// The longest time between two passes when nothing wakes the loop.
@@ -62,7 +63,7 @@ enum Purpose {
 /// The loop's own state.
 struct Controller {
     cx: Arc<Context>,
-    steps: JoinSet<(VolumeId, Purpose, Result<(), StepError>)>,
+    steps: JoinSet<(StepGuard, Purpose, Result<(), StepError>)>,
     monitors: Monitors,
     member_retries: HashMap<ServiceId, Retry>,
     retries: HashMap<VolumeId, Retry>,
@@ -106,8 +107,7 @@ pub(crate) async fn run(
         duties: BTreeMap::new(),
     };
     let (wake, leases) = (Arc::clone(&state.cx.wake), state.cx.leases.clone());
-    // The steps of an earlier run of this loop ended with it, and what it owed is found again.
-    locked(&state.cx.busy).clear();
+    // What an earlier run of this loop owed is found again.
     state.cx.replicator.set_duties(Vec::new());
     let mut map = state.cx.map.watch();
     let mut exits = state.cx.engine.exits();
@@ -143,8 +143,8 @@ impl Controller {
         self.cx.elections().hear(event, |store| self.cx.name_of(store));
     }
 
-    fn finished(&mut self, (volume, purpose, result): (VolumeId, Purpose, Result<(), StepError>)) {
-        locked(&self.cx.busy).remove(&volume);
+    fn finished(&mut self, (step, purpose, result): (StepGuard, Purpose, Result<(), StepError>)) {
+        let volume = step.volume;
         self.queue.concern(volume);
         let leads = match purpose {
             Purpose::Member(service, epoch) => {
@@ -243,7 +243,7 @@ impl Controller {
             self.learn_master(volume);
             owes |= self.owe(spec);
             // What is under way concerns it when it ends.
-            if !locked(&self.cx.busy).contains(&volume) {
+            if !self.cx.locks.has_step(volume) {
                 let next = self.start_step(spec);
                 self.queue.looked(volume, next);
                 self.await_end(volume);
@@ -337,9 +337,9 @@ impl Controller {
                     ) => Purpose::Leading(epoch),
                     _ => Purpose::Other,
                 };
-                let (spec, service) = (spec.clone(), selected.id);
+                let spec = spec.clone();
                 self.spawn_for(spec.id, purpose, move |cx| async move {
-                    executor::run(&cx, &spec, step, service).await
+                    executor::run(&cx, &spec, step, selected.id, selected.permit).await
                 });
             }
         }
@@ -397,12 +397,12 @@ impl Controller {
         F: FnOnce(Arc<Context>) -> Fut,
         Fut: Future<Output = Result<(), StepError>> + Send + 'static,
     {
-        if !locked(&self.cx.busy).insert(volume) {
+        let Some(step) = self.cx.locks.begin_step(volume) else {
             // Someone took it for themselves just now. The loop is woken for it when they end.
             return;
-        }
+        };
         let work = work(Arc::clone(&self.cx));
-        self.steps.spawn_boxed(async move { (volume, purpose, work.await) });
+        self.steps.spawn_boxed(async move { (step, purpose, work.await) });
     }
 
     /// This node was removed from the cluster: it asks for nothing, sends nothing, and nothing runs
@@ -425,10 +425,9 @@ impl Controller {
 
     /// A service whose volume the map no longer has must not run.
     fn kill_strays(&mut self, is_known: impl Fn(VolumeId) -> bool) {
-        let busy = locked(&self.cx.busy).clone();
         let strays: Vec<_> = locked(&self.cx.instances)
             .iter()
-            .filter(|i| !is_known(i.volume) && !busy.contains(&i.volume))
+            .filter(|i| !is_known(i.volume))
             .map(|i| (i.volume, i.service))
             .collect();
         for (volume, service) in strays {

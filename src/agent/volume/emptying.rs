@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use flocker_base::{Name, VolumeId};
-use flocker_gossip::map::Annotation;
 use flocker_gossip::model::ServiceSpec;
 
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::state::{ensembles, groups};
+use crate::agent::state::annotations::START_EMPTY;
+use crate::agent::state::gate::{Permit, Unconditional};
+use crate::agent::state::groups;
 use crate::engine::layout;
 use crate::task::spawn_blocking;
 
@@ -21,12 +22,11 @@ pub(super) async fn if_requested(
     service: &ServiceSpec,
     root: &Path,
 ) -> Result<(), StepError> {
-    let key = ensembles::emptying_key(service);
-    let Some(is_here) = cx.map_view().annotation(&key).map(|it| it == cx.me.as_bytes()) else {
+    let Some(node) = START_EMPTY.get(&cx.map_view(), &service.id)? else {
         return Ok(());
     };
-    if is_here {
-        super::services::stop_all(cx, volume).await?;
+    if node == *cx.me.as_bytes() {
+        super::services::stop_all(cx, volume, &Permit::always(Unconditional::Empty)).await?;
         let writable = groups::mounted_by(service).filter(|(_, read_only)| !read_only);
         let parts: Vec<Name> = writable.map(|(name, _)| name.clone()).collect();
         let (gate, root, root_member) =
@@ -34,7 +34,7 @@ pub(super) async fn if_requested(
         spawn_blocking(move || gate.with(volume, || empty(&root, &parts, root_member.as_ref())))
             .await??;
     }
-    Ok(cx.map.edit_annotated(&[], &[Annotation::remove(key)])?)
+    Ok(cx.map.edit_annotated(&[], &[START_EMPTY.remove(&service.id)])?)
 }
 
 fn empty(root: &Path, parts: &[Name], root_member: Option<&Name>) -> io::Result<()> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 use flocker_replicate::{BackendError, Keep};
-use futures_util::future::OptionFuture;
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
@@ -15,6 +14,7 @@ use super::{handover, replica_gc, services, staging, storage};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
+use crate::agent::state::gate::Permit;
 use crate::agent::state::{backups, ensembles};
 use crate::engine::EngineError;
 use crate::task::spawn_blocking;
@@ -33,6 +33,7 @@ pub(crate) async fn run(
     volume: &VolumeSpec,
     step: Step,
     service: Option<ServiceId>,
+    permit: Option<Permit>,
 ) -> Result<(), StepError> {
     tracing::debug!(volume = %volume.name, ?step, "step");
     match step {
@@ -44,9 +45,10 @@ pub(crate) async fn run(
             );
             services::kill_all(cx, volume.id).await.into_iter().collect()
         }
-        Step::Stop => {
-            OptionFuture::from(service.map(|it| services::stop(cx, it))).await.unwrap_or(Ok(()))
-        }
+        Step::Stop => match service.zip(permit) {
+            Some((service, permit)) => services::stop(cx, service, &permit).await,
+            None => Ok(()),
+        },
         Step::TakeVote => take_vote(cx, volume).await,
         Step::GiveUp { epoch } => step_down(cx, volume, epoch).await,
         Step::Discard { master } => {

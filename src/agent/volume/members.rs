@@ -4,13 +4,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use flocker_base::Name;
+use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::model::{InitialContent, ServiceSpec, VolumePart, VolumeSpec};
 
 use super::services;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
-use crate::agent::service::bundles;
+use crate::agent::service::{bundles, gate};
+use crate::agent::state::ensembles;
+use crate::agent::state::gate::{Intent, Obstacle, Permit};
 use crate::engine::layout::{self, Seed, Seeded};
 use crate::task::spawn_blocking;
 
@@ -21,6 +23,19 @@ fn parts(service: &ServiceSpec) -> impl Iterator<Item = &VolumePart> {
 fn mounts_root(service: &ServiceSpec) -> bool {
     service.volume.as_ref().is_some_and(|it| !it.path.is_empty())
         || parts(service).any(|it| it.member.is_none())
+}
+
+/// If a member of an ensemble is in the way, it restarts in its turn and then makes the change itself.
+fn permit_or_restart(
+    cx: &Context,
+    volume: VolumeId,
+    disrupts: impl Fn(ServiceId) -> bool,
+) -> Result<Permit, Obstacle> {
+    gate::permit(cx, Intent::ChangeVolume, volume, disrupts).inspect_err(|_| {
+        if let Some(member) = ensembles::member_with(&cx.map_view(), volume) {
+            cx.readiness.restart(member.id);
+        }
+    })
 }
 
 /// Makes the volume at `root` fit for this service to start.
@@ -44,7 +59,8 @@ pub(super) async fn prepare(
                 other.name
             )));
         }
-        services::stop_all(cx, volume.id).await?;
+        let permit = permit_or_restart(cx, volume.id, |_| true)?;
+        services::stop_all(cx, volume.id, &permit).await?;
         let (gate, id, path) = (Arc::clone(&cx.layout_gate), volume.id, root.to_owned());
         let member = service.options().root_member.clone();
         let made =
@@ -88,8 +104,12 @@ async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(
     match spawn_blocking(move || asked.state()).await?.map_err(failed)? {
         Seed::Missing => bundles::have(cx, &seeded.bundle).await?,
         Seed::Outdated if all_agree && bundles::have(cx, &seeded.bundle).await.is_ok() => {
+            let is_user = |id| users.iter().any(|user| user.id == id);
+            let Ok(permit) = permit_or_restart(cx, volume.id, is_user) else {
+                return Ok(());
+            };
             for user in users.iter().rev() {
-                services::stop(cx, user.id).await?;
+                services::stop(cx, user.id, &permit).await?;
             }
         }
         Seed::Modified if all_agree => {

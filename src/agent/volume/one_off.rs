@@ -27,14 +27,16 @@ mod tests;
 
 use super::{members, services, staging};
 use crate::agent::context::placement::{hosts, needs_of};
-use crate::agent::context::{Context, ExclusiveGuard, lookup};
+use crate::agent::context::{Context, lookup};
 use crate::agent::placement::instances::{Site, spread};
 use crate::agent::service::{bundles, images, progress, stateless};
+use crate::agent::state::gate::{Permit, Unconditional};
 use crate::agent::state::instance::limits::STOP_GRACE;
 use crate::agent::state::lifecycle::one_off::{
     MAX_SESSIONS, SCHEDULED, belongs_to, id_of, is_one_off,
 };
 use crate::agent::state::lifecycle::schedule;
+use crate::agent::state::locks::StepGuard;
 use crate::agent::state::{backups, ensembles};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::label;
@@ -76,9 +78,10 @@ async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> 
                 false => locked(&cx.runs.one_offs.0).contains_key(&id),
             });
             if !is_wanted && stopping.insert(id) {
-                let (engine, grace) =
-                    (Arc::clone(&cx.engine), service.map_or(STOP_GRACE, |spec| spec.stop_grace));
-                stops.spawn_boxed(async move { (engine.stop(id, grace).await, id).1 });
+                let engine = cx.engine.clone();
+                let grace = service.map_or(STOP_GRACE, |spec| spec.stop_grace);
+                let permit = Permit::always(Unconditional::Unwanted);
+                stops.spawn_boxed(async move { (engine.stop(id, grace, &permit).await, id).1 });
             }
         }
     }
@@ -212,12 +215,13 @@ impl Slot {
     }
 
     /// The guard keeps the volume's controller and operations waiting until the container has started.
-    async fn prepare(&self) -> Result<(Launch, Option<ExclusiveGuard<'_>>), ApiError> {
+    async fn prepare(&self) -> Result<(Launch, Option<StepGuard>), ApiError> {
         let (cx, id) = (&*self.cx, self.id);
         let (under, folder, guard) = match self.lease {
             Some((volume, epoch)) => {
                 let guard =
-                    poll(|| cx.exclusive(volume).filter(|_| !cx.locks.is_paused(volume))).await?;
+                    poll(|| cx.locks.begin_step(volume).filter(|_| !cx.locks.is_paused(volume)))
+                        .await?;
                 writable(cx, volume).filter(|now| *now == epoch).ok_or_else(unavailable)?;
                 ((volume, epoch), Box::pin(self.directory(volume)).await?, Some(guard))
             }

@@ -16,10 +16,14 @@ use super::{emptying, members, storage};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, images, secrets, updates};
+use crate::agent::state::gate::Permit;
 use crate::agent::state::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
 use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
+
+/// The pause before a start that waits for a member's turn is tried again.
+const BLOCKED_RETRY: Duration = Duration::from_millis(250);
 
 /// Ends a service at once.
 pub(crate) async fn kill(cx: &Context, service: ServiceId) -> Result<(), StepError> {
@@ -52,10 +56,14 @@ pub(crate) fn stop_order(cx: &Context, volume: VolumeId) -> Vec<Vec<ServiceId>> 
 }
 
 /// Stops all services of a volume in good order, so that its files can be changed. Their database sessions end.
-pub(crate) async fn stop_all(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+pub(crate) async fn stop_all(
+    cx: &Context,
+    volume: VolumeId,
+    permit: &Permit,
+) -> Result<(), StepError> {
     let _discontinuity = cx.proxy.discontinue(volume);
     for layer in stop_order(cx, volume) {
-        join_all(layer.into_iter().map(|id| stop(cx, id)))
+        join_all(layer.into_iter().map(|id| stop(cx, id, permit)))
             .await
             .into_iter()
             .collect::<Result<(), _>>()?;
@@ -65,7 +73,11 @@ pub(crate) async fn stop_all(cx: &Context, volume: VolumeId) -> Result<(), StepE
 
 /// Stops a service in good order: requests in flight finish, new ones wait. If the service is
 /// wanted otherwise, they go to it once it has started again; if it was removed, they are told.
-pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepError> {
+pub(super) async fn stop(
+    cx: &Context,
+    service: ServiceId,
+    permit: &Permit,
+) -> Result<(), StepError> {
     let instance = locked(&cx.instances).iter().find(|it| it.service == service).cloned();
     let Some(instance) = instance else { return Ok(()) };
     // If it is to start again, its clients wait for that.
@@ -93,7 +105,7 @@ pub(super) async fn stop(cx: &Context, service: ServiceId) -> Result<(), StepErr
     cx.readiness.forget(instance.service);
     cx.network.wake();
     let grace = grace(cx, service);
-    let stopping = cx.engine.stop(service, grace);
+    let stopping = cx.engine.stop(service, grace, permit);
     let (stopped, _) = sessions::watch_stop(cx, (service, grace), stopping).await;
     cx.refresh_routes();
     if !starts_again {
@@ -118,6 +130,11 @@ pub(super) async fn start(
         return Ok(());
     };
     let started = start_as(cx, (spec, epoch), &service, folder).await;
+    if matches!(started, Err(StepError::Blocked(_))) {
+        // This is no failure: the member changes the volume when it restarts.
+        tokio::time::sleep(BLOCKED_RETRY).await;
+        return Ok(());
+    }
     let has_lease = cx.lease(volume).and_then(|it| it.held).is_some_and(|it| !it.frozen);
     if let (Err(error), true) = (&started, has_lease && cx.docker.can_run(&service)) {
         cx.update_failures.did_not_start(&cx.map_view(), &service, &error.to_string());

@@ -11,7 +11,10 @@ use flocker_replicate::{BackendError, Keep, PREVIOUS_STORAGE};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::StepError;
-use crate::agent::state::{ensembles, updates};
+use crate::agent::model::Decode as _;
+use crate::agent::service::gate;
+use crate::agent::state::gate::{Intent, Permit};
+use crate::agent::state::updates;
 use crate::api::{ApiError, ErrorCode};
 use crate::manifest::Deployment;
 use crate::task::spawn_blocking;
@@ -20,7 +23,7 @@ use crate::task::spawn_blocking;
 pub(crate) fn check(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
     let mut chosen = BTreeMap::new();
     for service in &deployment.services {
-        let Some(is_plain) = service.engine.options().behaviour().plain_directory else { continue };
+        let Some(is_plain) = service.engine.options().setup().plain_directory else { continue };
         capabilities::require(cx, Capability::Storage)?;
         if *chosen.entry(&service.volume).or_insert(is_plain) != is_plain {
             let text = format!(
@@ -38,7 +41,7 @@ pub(crate) fn check(cx: &Context, deployment: &Deployment) -> Result<(), ApiErro
 fn chosen(cx: &Context, volume: VolumeId) -> Option<bool> {
     let services = cx.services_of(volume);
     let all: BTreeSet<_> =
-        services.iter().filter_map(|it| it.options().behaviour().plain_directory).collect();
+        services.iter().filter_map(|it| it.options().setup().plain_directory).collect();
     all.first().copied().filter(|_| all.len() == 1 && cx.backend.name() != "dir")
 }
 
@@ -72,18 +75,16 @@ pub(super) async fn change_if_chosen(
     let (volume, backend) = (spec.id, Arc::clone(&cx.backend));
     let Some(to_plain) = chosen(cx, volume) else { return Ok(None) };
     let is_update = updates::pending(&cx.map_view(), service).is_some();
-    // Only an update stops other services, and never a member of an ensemble out of turn.
-    let member = ensembles::member_with(&cx.map_view(), volume)
-        .map(|it| it.id)
-        .filter(|it| *it != service.id);
-    let must_wait =
-        cx.instances_of(volume).iter().any(|it| !is_update || Some(it.service) == member);
-    if must_wait
+    let Ok(permit) = gate::permit(cx, Intent::ChangeVolume, volume, |_| true) else {
+        return Ok(None);
+    };
+    // Only an update stops other services.
+    if (!is_update && cx.instance_of(volume).is_some())
         || spawn_blocking(move || backend.outside_pool(volume).is_some()).await? == to_plain
     {
         return Ok(None);
     }
-    match change(cx, (spec, epoch), to_plain).await {
+    match change(cx, (spec, epoch), to_plain, &permit).await {
         // No rollback would end the attempts, so the service starts where its data is.
         Err(error) if !is_update => {
             let text =
@@ -102,13 +103,14 @@ async fn change(
     cx: &Context,
     (spec, epoch): (&VolumeSpec, Epoch),
     to_plain: bool,
+    permit: &Permit,
 ) -> Result<(), StepError> {
     let volume = spec.id;
     let lock = cx.locks.acquire(volume, format!("change the storage of {}", spec.name), cx.now());
     let lock = lock.map_err(|other| StepError::Unfit(format!("{} is in progress", other.text)))?;
     lock.pause_reconcile();
     lock.set_step("copying the files");
-    super::services::stop_all(cx, volume).await?;
+    super::services::stop_all(cx, volume, permit).await?;
     let (backend, keep) = (Arc::clone(&cx.backend), keep(cx, epoch));
     spawn_blocking(move || backend.change_storage(volume, to_plain, &keep)).await??;
     cx.replicator.refresh(volume).await?;

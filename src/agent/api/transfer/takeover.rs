@@ -196,8 +196,13 @@ impl Coordinator {
             let pool_bytes =
                 volumes.values().filter(|other| other.1 == *node).map(|other| other.2).sum();
             let mode = prepared.mode(name);
-            let open =
-                VolumeCommand::Open(Import { volume: spec.id, mode, bytes: *bytes, pool_bytes });
+            let open = VolumeCommand::Open(Import {
+                volume: spec.id,
+                mode,
+                bytes: *bytes,
+                pool_bytes,
+                takes_turn: false,
+            });
             let target = self.open(Site::Node(*node)).await?;
             progress.targets.insert((*name).clone(), target);
             self.links[target].ask::<()>(Command::Volume(open), WORK_TIMEOUT).await?;

@@ -70,7 +70,8 @@ impl Coordinator {
             let Totals { bytes, .. } =
                 self.links[source].ask(Machine(measure), WORK_TIMEOUT).await?;
             let mode = Mode::Replace { member: member.clone(), restart };
-            let open = VolumeCommand::Open(Import { volume: id, mode, bytes, pool_bytes: bytes });
+            let import = Import { volume: id, mode, bytes, pool_bytes: bytes, takes_turn: true };
+            let open = VolumeCommand::Open(import);
             self.links[target].ask::<()>(Volume(open), WORK_TIMEOUT).await?;
             let send =
                 Machine(MachineCommand::Send { number: 0, place: from.place, is_last: true });

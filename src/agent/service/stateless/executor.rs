@@ -15,6 +15,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::routing::networks;
 use crate::agent::service::{bundles, secrets};
+use crate::agent::state::gate::{Permit, Unconditional};
 use crate::agent::state::instance::limits::{STATELESS, STOP_GRACE};
 use crate::agent::state::lifecycle;
 use crate::agent::state::stateless::{LocalInstance, definition, place_of};
@@ -120,7 +121,7 @@ fn own(cx: &Context, id: ServiceId) -> Option<LocalInstance> {
 }
 
 async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepError> {
-    match cx.engine.stop(id, grace).await {
+    match cx.engine.stop(id, grace, &Permit::always(Unconditional::Stateless)).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => {}
         Err(error) => return Err(error.into()),
     }
@@ -134,7 +135,9 @@ async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepErr
 pub(crate) async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
     let mut one_offs = cx.engine.instances().await;
     one_offs.retain(|it| it.one_of.is_some() && lifecycle::one_off::is_one_off(it.service));
-    let stops: Vec<_> = one_offs.iter().map(|it| cx.engine.stop(it.service, STOP_GRACE)).collect();
+    let permit = Permit::always(Unconditional::Shutdown);
+    let stops: Vec<_> =
+        one_offs.iter().map(|it| cx.engine.stop(it.service, STOP_GRACE, &permit)).collect();
     tokio::join!(futures_util::future::join_all(stops), evacuate_services(cx, hand_over));
 }
 

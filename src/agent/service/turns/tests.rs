@@ -3,7 +3,6 @@
 use flocker_gossip::map::{Amendment, Edit};
 
 use super::*;
-use crate::agent::state::instance::{Condition, Health};
 use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 
@@ -45,7 +44,7 @@ async fn members_that_ask_at_once_get_the_turn_one_after_another() {
     let go = async |name| {
         let (node, instance) = cluster.instances(name).await.remove(0);
         let _claim =
-            for_move(&node.cx, instance.volume).await.expect("its turn comes").expect("a member");
+            gate::wait(&node.cx, Intent::Move, instance.volume).await.expect("its turn comes");
         let _alone = turn.try_lock().expect("no other member has the turn");
         tokio::time::sleep(Duration::from_secs(1)).await;
     };
@@ -111,25 +110,8 @@ async fn a_primary_may_restart_while_its_only_replica_is_stopped() {
     cluster.converge().await;
     let (node, _) = cluster.running("a").await;
     let (cx, primary) = (&node.cx, node.service("a"));
-    assert_eq!(obstacle(cx, &primary, &ask_others(cx, &primary).await), None);
-}
-
-#[tokio::test]
-async fn an_unhealthy_member_that_serves_waits_for_a_sibling_that_crashes() {
-    let cluster = pair().await;
-    let (node, instance) = cluster.running("a").await;
-    let other = [(
-        node.service("b").name,
-        Some(MemberState { is_crashing: true, ..MemberState::default() }),
-    )];
-    for is_routable in [true, false] {
-        node.cx.readiness.publish(
-            &instance,
-            Condition { health: Health::Unhealthy, is_routable },
-            node.cx.now(),
-        );
-        assert_eq!(obstacle(&node.cx, &node.service("a"), &other).is_some(), is_routable);
-    }
+    let claimant = Some(consult(cx, &primary, Claim::default()).await);
+    may_disrupt(&Facts { claimant, ..Facts::default() }, Intent::Restart).expect("may restart");
 }
 
 #[tokio::test]

@@ -7,8 +7,6 @@ use std::sync::Mutex;
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, VolumeId};
 
-use crate::api::{ApiError, ErrorCode};
-
 /// Such ids sort before those of services, which therefore keep an address that both would have.
 const PREFIX: &[u8; 5] = b"\0\0run";
 /// The slot of a service's scheduled runs, which share a log.
@@ -36,14 +34,8 @@ pub(crate) fn belongs_to(id: ServiceId, service: ServiceId) -> bool {
 pub(crate) struct Sessions(pub(crate) Mutex<BTreeMap<ServiceId, (Option<VolumeId>, String)>>);
 
 impl Sessions {
-    /// Refuses a move that would interrupt one, unless that is forced.
-    pub(crate) fn check_move(&self, volume: VolumeId, is_forced: bool) -> Result<(), ApiError> {
-        match locked(&self.0).values().find(|(own, _)| *own == Some(volume) && !is_forced) {
-            Some((_, what)) => {
-                Err(ApiError::new(ErrorCode::Busy, format!("{what} is in progress"))
-                    .hint("try again when it has finished, or stop it with 'flocker move --force'"))
-            }
-            None => Ok(()),
-        }
+    /// The description of a session that uses this volume.
+    pub(crate) fn on(&self, volume: VolumeId) -> Option<String> {
+        locked(&self.0).values().find(|(own, _)| *own == Some(volume)).map(|(_, what)| what.clone())
     }
 }

@@ -9,6 +9,9 @@ use flocker_gossip::model::ServiceSpec;
 use super::Controller;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::service::gate;
+use crate::agent::state::crashes::Crash;
+use crate::agent::state::gate::{Intent, Permit, Unconditional};
 use crate::agent::state::instance::limits::WITH_VOLUME;
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::lifecycle::one_off::is_one_off;
@@ -25,6 +28,8 @@ pub(super) struct Selected {
     /// Its definition, if it is to run.
     pub(super) wanted: Option<ServiceSpec>,
     pub(super) instance: Option<RunningInstance>,
+    /// Present if its instance is to stop now.
+    pub(super) permit: Option<Permit>,
     /// Whether other services run with the volume too.
     pub(super) in_group: bool,
 }
@@ -36,22 +41,28 @@ fn network_since(cx: &Context, service: &ServiceSpec) -> Option<BootTime> {
     cx.instances_of(service.volume_id()?).iter().find(|it| it.service == owner).map(|it| it.started)
 }
 
-fn observed(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) -> RunningInstance {
-    // An outdated one runs on until the new one's image is here, its dependencies are met, and it has the turn.
-    let waits = |it: &ServiceSpec| {
-        (cx.docker.can_run(it) && !cx.images.suffice_for(it))
-            || !cx.is_active(it)
-            || (ensembles::has_siblings(it)
-                && !locked(&cx.turns.granted).contains_key(&(it.id, instance.pid)))
+fn stop_permit(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) -> Option<Permit> {
+    let has_network =
+        |it: &&ServiceSpec| network_since(cx, it).is_some_and(|since| since <= instance.started);
+    let Some(service) = wanted.filter(has_network) else {
+        return Some(Permit::always(Unconditional::Unwanted));
     };
-    RunningInstance {
-        epoch: instance.epoch,
-        ready: cx.readiness.has(instance.service, instance.epoch),
-        current: wanted.is_none_or(|it| {
-            (cx.is_current(it) || waits(it))
-                && network_since(cx, it).is_some_and(|since| since <= instance.started)
-        }),
+    // An outdated one runs on until the new one's image is here, its dependencies are met, and it has the turn.
+    if cx.is_current(service)
+        || (cx.docker.can_run(service) && !cx.images.suffice_for(service))
+        || !cx.is_active(service)
+    {
+        None
+    } else if ensembles::has_siblings(service) {
+        locked(&cx.turns.granted).get(&(service.id, instance.pid)).map(|grant| grant.permit.clone())
+    } else {
+        gate::permit(cx, Intent::Restart, instance.volume, |id| id == service.id).ok()
     }
+}
+
+fn observed(cx: &Context, instance: &Instance, current: bool) -> RunningInstance {
+    let ready = cx.readiness.has(instance.service, instance.epoch);
+    RunningInstance { epoch: instance.epoch, ready, current }
 }
 
 impl Controller {
@@ -88,8 +99,9 @@ impl Controller {
         let in_group = all.len() > 1;
         for it in &mut all {
             let instance = instances.iter().find(|instance| Some(instance.service) == it.id);
-            (it.instance, it.in_group) =
-                (instance.map(|instance| observed(&cx, instance, it.wanted.as_ref())), in_group);
+            it.in_group = in_group;
+            it.permit = instance.and_then(|own| stop_permit(&cx, own, it.wanted.as_ref()));
+            it.instance = instance.map(|instance| observed(&cx, instance, it.permit.is_none()));
         }
         // A stop that was given up leaves an instance withdrawn.
         for instance in instances.iter().filter(|_| !cx.locks.is_paused(volume)) {
@@ -158,6 +170,12 @@ impl Controller {
                 view.service(&exit.service).filter(|_| cx.holds(exit.volume) == Some(exit.epoch));
             if let Some(service) = service.filter(|it| cx.is_current(&it.spec)) {
                 cx.update_failures.exited(&view, &service.spec, &why);
+                let crash = Crash {
+                    at: cx.now(),
+                    was_ready: !cx.readiness.served_for(exit.service, cx.now()).is_zero(),
+                    is_out_of_memory: cx.health.oom_kills.has_caused(exit.how, cx.now()),
+                };
+                cx.health.crashes.note(&view, &service.spec, exit, crash);
             }
         }
         tracing::info!(

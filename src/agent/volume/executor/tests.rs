@@ -7,6 +7,7 @@ use flocker_replicate::BackendError;
 
 use super::run;
 use crate::agent::context::error::StepError;
+use crate::agent::state::gate::{Permit, Unconditional};
 use crate::agent::volume::reconcile::Step;
 use crate::agent::wiring::testing::{DATABASE, TestCluster, TestNode, eventually};
 
@@ -28,7 +29,7 @@ async fn leaseholder() -> (TestCluster, VolumeSpec, Epoch) {
 }
 
 async fn step(node: &TestNode, volume: &VolumeSpec, step: Step) -> Result<(), StepError> {
-    Box::pin(run(&node.cx, volume, step, None)).await
+    Box::pin(run(&node.cx, volume, step, None, None)).await
 }
 
 #[tokio::test]
@@ -144,7 +145,9 @@ async fn after_a_recorded_handover_a_member_starts_only_on_the_target() {
     silence.pause_reconcile();
     let record = super::ensembles::record_handover(id, (cx.me, before.epoch), target.cx.me);
     cx.map.edit_annotated(&[], &[record]).expect("recorded");
-    super::services::stop_all(cx, id).await.expect("stops");
+    super::services::stop_all(cx, id, &Permit::always(Unconditional::Unwanted))
+        .await
+        .expect("stops");
     eventually("the source releases", async || cx.holds(id).is_none().then_some(())).await;
     cx.reopen(id);
     let (volume, placement) = (source.volume("data"), cx.placement(id));

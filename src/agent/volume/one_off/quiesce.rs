@@ -70,7 +70,7 @@ pub(crate) fn freezer(cx: &Context, volume: VolumeId, service: ServiceId) -> Fre
     };
     let (locks, is_mounted) = (cx.locks.clone(), cx.docker_volumes.watch_mounts(volume));
     Freezer {
-        engine: Arc::clone(&cx.engine),
+        engine: cx.engine.for_freezer(),
         snapshotting: Arc::clone(&cx.snapshotting),
         service,
         lease_stands: Box::new(lease_stands),

@@ -22,7 +22,9 @@ use crate::agent::deploy::project::unit;
 use crate::agent::deploy::restore::definitions::used_by;
 use crate::agent::deploy::restore::selection::Selected;
 use crate::agent::deploy::restore::{Input, Plan, draft};
+use crate::agent::service::gate;
 use crate::agent::snapshot::endpoint::REPLICATE_TIMEOUT;
+use crate::agent::state::annotations::BACKUP_RESTORE;
 use crate::agent::state::backups::{self, report};
 use crate::agent::state::groups;
 use crate::api::{ApiError, ErrorCode, StepState};
@@ -56,6 +58,12 @@ impl Coordinator {
             return Ok(Restored { is_plan: true, ..plan.report });
         }
         require_consent(&request, &plan)?;
+        for (volume, item) in plan.volumes.iter().zip(&plan.report.items) {
+            // A refusal of one volume must come before the services of another have stopped.
+            if item.action == Action::Replace {
+                gate::ask_ahead(&cx, volume.id, false).await?;
+            }
+        }
         let mut staged = Vec::new();
         let downloading =
             Box::pin(self.download(&archive, &request, (&selected, &plan), &mut staged));
@@ -184,6 +192,7 @@ impl Coordinator {
                 mode: Mode::Replace { member, restart: true },
                 bytes: 0,
                 pool_bytes: 0,
+                takes_turn: request.selection.volume.is_some(),
             };
             self.links[end].ask::<()>(Volume(VolumeCommand::Open(import)), WORK_TIMEOUT).await?;
             let stage = BackupCommand::Stage(
@@ -200,7 +209,7 @@ impl Coordinator {
                 if let Some(why) = self.replicate_restored(end, volume.id).await?.pop() {
                     return Err(ApiError::new(ErrorCode::CannotPlace, why));
                 }
-                backup::store(&cx, vec![backups::set(backups::restore_key(volume.id), &backup.id)])
+                backup::store(&cx, vec![BACKUP_RESTORE.set(&volume.id, &Some(backup.id.clone()))])
                     .await?;
                 drop((staged.pop(), self.links.pop()));
             }
@@ -351,8 +360,8 @@ fn make_plan(cx: &Context, selected: &Selected, backups: &Chosen) -> Result<Plan
         ruled.map(|service| (unit(&service.spec).clone(), service.rules.clone())).collect();
     let placer = placement::placer(cx, &Deployment { services, ..Deployment::default() }, &rules)?;
     let ids = current.volumes.iter().map(|volume| volume.id);
-    let unfinished =
-        ids.filter_map(|id| Some((id, backups::read(&view, &backups::restore_key(id))?))).collect();
+    let progress = |id| BACKUP_RESTORE.get(&view, &id).unwrap_or(Some(None));
+    let unfinished = ids.filter_map(|id| Some((id, progress(id)?))).collect();
     let input = Input { selected, backups, current: &current, unfinished, now: cx.clock.wall() };
     input.plan(placer, || cx.random10()).map_err(|error| match error.code {
         ErrorCode::CannotPlace if !rules.is_empty() => {

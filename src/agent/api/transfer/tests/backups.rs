@@ -389,3 +389,42 @@ async fn a_member_that_is_newer_than_the_backup_keeps_its_service_stopped_as_roo
     let plan = Restore { selection: project(), is_plan: true, ..Restore::default() };
     assert_eq!(restore(&cluster, &plan).await.unwrap().stopped, [name("db")]);
 }
+
+#[tokio::test]
+async fn while_a_member_is_down_only_the_whole_project_is_restored_as_root() {
+    let member = |name| {
+        format!(
+            "  {name}: {{image: db, expose: [1], volumes: ['{name}:/data'], x-flocker: {{member-of: db}}}}\n"
+        )
+    };
+    let members = ["a", "b", "c"].map(member).concat();
+    let (cluster, _location) =
+        shop(&SHOP.replace("volumes: {", &format!("{members}volumes: {{a: , b: , c: , "))).await;
+    for member in ["a", "b", "c"] {
+        cluster.touch(member, "/data", "saved");
+    }
+    back_up(&cluster, project()).await;
+    cluster.touch("a", "/data", "later");
+    let stop = crate::api::ServiceRequest::Stop { service: name("b") };
+    cluster.nodes[0].api.service(stop, mpsc::channel(1).0).await.unwrap();
+    cluster.converge().await;
+    let pid = cluster.running("a").await.1.pid;
+
+    let replace = |selection| Restore { selection, may_replace: true, ..Restore::default() };
+    let source = tempfile::tempdir().unwrap();
+    let place = Place::Path(source.path().to_owned());
+    let grant = Grant { readable: vec![place.clone()], ..Grant::default() };
+    let from = crate::transfer::messages::Location { place, node: None };
+    let import = Request::Import { volume: name("a"), member: None, from, restart: true };
+    for refusal in [
+        restore(&cluster, &replace(volume("a"))).await.unwrap_err(),
+        Box::pin(request::<Value>(&cluster, import, grant, "")).await.outcome.unwrap_err(),
+    ] {
+        assert!(refusal.message.ends_with("while b is down"), "{refusal:?}");
+    }
+    assert_eq!(cluster.running("a").await.1.pid, pid);
+    assert_eq!(cluster.files("a", "/data"), ["later", "saved"]);
+
+    restore(&cluster, &replace(project())).await.unwrap();
+    assert_eq!(cluster.files("a", "/data"), ["saved"]);
+}

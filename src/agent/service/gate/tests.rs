@@ -1,0 +1,99 @@
+//! Refusals through the API, on nodes whose containers are fakes.
+
+use tokio::sync::mpsc;
+
+use crate::agent::wiring::testing::{TestCluster, eventually, name};
+use crate::api::{
+    ApiError, ErrorCode, Operations as _, RollbackRequest, ServiceRequest, VolumeRequest,
+};
+
+/// The members `a`, `b` and `c`. Only `a` has this command.
+fn members(command: &str) -> String {
+    let member = |(name, command)| {
+        format!(
+            "{name}: {{image: db, command: [{command}], expose: [1], volumes: ['{name}:/data'], x-flocker: {{member-of: db}}}}"
+        )
+    };
+    let services = [("a", command), ("b", "v1"), ("c", "v1")].map(member).join(", ");
+    format!("services: {{{services}}}\nvolumes: {{a: , b: , c: }}")
+}
+
+async fn stop(cluster: &TestCluster, service: &str) {
+    let request = ServiceRequest::Stop { service: name(service) };
+    cluster.nodes[0].api.service(request, mpsc::channel(1).0).await.unwrap();
+    cluster.converge().await;
+}
+
+/// Takes a snapshot of the volume `a`, and rolls back to it.
+async fn roll_back(cluster: &TestCluster) -> Result<(), ApiError> {
+    let api = &cluster.nodes[0].api;
+    api.volume(VolumeRequest::Snapshot { volume: name("a") }, mpsc::channel(1).0).await.unwrap();
+    let request =
+        VolumeRequest::Rollback { volume: name("a"), snapshot: "newest".into(), dry_run: false };
+    api.volume(request, mpsc::channel(1).0).await.map(drop)
+}
+
+#[tokio::test]
+async fn while_a_member_is_down_another_is_rolled_back_only_once_it_is_stopped() {
+    let cluster = TestCluster::with_containers(3).await;
+    for command in ["v1", "v2"] {
+        cluster.up(&members(command)).await;
+        cluster.settle().await;
+        cluster.touch("a", "/data", command);
+    }
+    roll_back(&cluster).await.expect("all members are up");
+    stop(&cluster, "b").await;
+    let (master, before) = cluster.running("a").await;
+    let state = || (master.service("a"), master.cx.backend.branches(before.volume).unwrap());
+    let unchanged = state();
+
+    let refusal = roll_back(&cluster).await.unwrap_err();
+    assert_eq!(refusal.code, ErrorCode::Busy);
+    assert!(refusal.message.ends_with("while b is down"), "{refusal:?}");
+    assert!(refusal.hint.ends_with("flocker service stop a"), "{refusal:?}");
+    let request = RollbackRequest { service: name("a"), to: None, data: true };
+    for node in &cluster.nodes {
+        let outcome = node.api.rollback(request.clone(), mpsc::channel(1).0).await;
+        assert_eq!(outcome.unwrap_err(), refusal);
+    }
+    assert_eq!(cluster.running("a").await.1.pid, before.pid);
+    assert_eq!(state(), unchanged);
+
+    stop(&cluster, "a").await;
+    cluster.nodes[0].api.rollback(request, mpsc::channel(1).0).await.unwrap();
+    assert_eq!(cluster.files("a", "/data"), ["v1"]);
+}
+
+#[tokio::test]
+async fn a_rollback_does_not_interrupt_a_job() {
+    let cluster = TestCluster::with_containers(1).await;
+    let file = "services: {migrate: {image: app, volumes: ['a:/data']}, web: {image: app, \
+                depends_on: {migrate: {condition: service_completed_successfully}}}}\nvolumes: {a: }";
+    cluster.up(file).await;
+    let (node, job) = cluster.running("migrate").await;
+    node.write(job.volume, "file", "written");
+    assert_eq!(roll_back(&cluster).await.unwrap_err().message, "the job migrate is running");
+    assert_eq!(cluster.running("migrate").await.1.pid, job.pid);
+    stop(&cluster, "migrate").await;
+    roll_back(&cluster).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_service_that_makes_a_members_volume_a_group_waits_for_the_members_turn() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&members("v1")).await;
+    cluster.settle().await;
+    let (master, before) = cluster.running("a").await;
+    let (other, sibling) = cluster.running("b").await;
+    let turn = other.cx.turns.claim(sibling.service);
+    let file = members("v1")
+        .replace("services: {", "services: {tool: {image: tool, volumes: ['a:/a', 'more:/more']}, ")
+        .replace("volumes: {", "volumes: {more: , ");
+    cluster.up(&file).await;
+    let waits =
+        async || master.event_kinds().await.into_iter().find(|kind| kind == "service.waiting");
+    eventually("the member waits", waits).await;
+    assert_eq!(cluster.running("a").await.1.pid, before.pid);
+    drop(turn);
+    cluster.settle().await;
+}

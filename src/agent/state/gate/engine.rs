@@ -1,0 +1,42 @@
+//! The engine as the agent sees it: its `stop` hides [`Engine::stop`], and takes a [`Permit`].
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::ServiceId;
+
+use super::Permit;
+use crate::engine::{Engine, EngineError, Exit};
+
+#[derive(Clone)]
+pub(crate) struct GatedEngine(Arc<dyn Engine>);
+
+impl GatedEngine {
+    pub(crate) const fn new(engine: Arc<dyn Engine>) -> Self {
+        Self(engine)
+    }
+
+    pub(crate) async fn stop(
+        &self,
+        service: ServiceId,
+        grace: Duration,
+        permit: &Permit,
+    ) -> Result<Exit, EngineError> {
+        tracing::debug!(%service, intent = ?permit.intent, "stopping");
+        self.0.stop(service, grace).await
+    }
+
+    /// For the public `Freezer`, which stops nothing.
+    pub(crate) fn for_freezer(&self) -> Arc<dyn Engine> {
+        Arc::clone(&self.0)
+    }
+}
+
+impl Deref for GatedEngine {
+    type Target = dyn Engine;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
