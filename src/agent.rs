@@ -33,7 +33,7 @@
 //! routing
 //! rpc config
 //! placement
-//! api_token takeover
+//! api_token finding model takeover
 //! ```
 
 use std::io::Write as _;
@@ -59,9 +59,11 @@ mod catalog;
 pub mod config;
 mod context;
 pub mod deploy;
+mod finding;
 mod ingress;
 mod maintenance;
 mod migration;
+mod model;
 mod network;
 mod node;
 mod peer;

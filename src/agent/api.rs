@@ -12,7 +12,6 @@ use bytes::Bytes;
 use flocker_base::Name;
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
-use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 mod bundles;
@@ -25,6 +24,7 @@ mod https;
 mod id_prefix;
 mod image_copies;
 pub(crate) mod image_pins;
+mod legacy;
 mod lifecycle;
 pub(crate) mod listener;
 mod moves;
@@ -56,7 +56,6 @@ mod volumes;
 use crate::agent::catalog::browse;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
-use crate::agent::context::nodes::old_node;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::{self, Existing};
@@ -74,17 +73,13 @@ use crate::api::{
     PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest, PromoteRequest, Promoted,
     RangeRequest, ReceiverList, Removed, ReplaceRequest, RevisionList, RollbackRequest,
     RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged, ServiceList,
-    ServiceReply, ServiceRequest, Status, Version, VolumeChanged, VolumeEdit, VolumeList,
-    VolumeReply, VolumeRequest,
+    ServiceReply, ServiceRequest, Status, StatusReport, Version, VolumeChanged, VolumeEdit,
+    VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
+pub(crate) use diagnosis::mesh_status;
 use moves::move_service;
 use placement::{RuleChange, Rules};
-
-/// The status of the mesh, as this node sees it.
-pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, Status> {
-    Box::pin(async move { diagnosis::diagnose(&cx).await.0 })
-}
 
 /// The agent's operations.
 #[derive(Clone)]
@@ -105,6 +100,10 @@ impl Operations for AgentOperations {
     }
 
     async fn status(&self) -> Result<Status, ApiError> {
+        Ok(self.status_report().await?.status)
+    }
+
+    async fn status_report(&self) -> Result<StatusReport, ApiError> {
         Ok(mesh_status(Arc::clone(&self.cx)).await)
     }
 
@@ -353,12 +352,9 @@ async fn apply(
     policies: &BTreeMap<Name, UpdatePolicy>,
     rules: &Rules,
 ) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
-    lookup::require_member(cx)?;
-    deploy::project::check_version(deployment, old_node(cx).as_ref())?;
-    let existing = existing(cx);
-    let (now, placer) = (cx.clock.wall(), placement::placer(cx, deployment, rules)?);
+    let (plan, existing) = services::plan_records(cx, deployment, rules)?;
+    let policy_only = plan.policy_only(&existing);
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
-    let plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
     if let Some((record, history)) = project {
         projects::write(cx, record, Some(history)).await?;
     }
@@ -416,7 +412,11 @@ async fn apply(
         warnings.push(shrink(cx, &member).await?);
     }
     cx.wake.for_all();
-    Ok((DeployReply { changes, warnings }, ruled))
+    let mut reply = DeployReply { changes, warnings };
+    if project.is_some() {
+        lifecycle::rerun_exited(cx, &mut reply, &policy_only).await?;
+    }
+    Ok((reply, ruled))
 }
 
 /// Removes a service that no other links to.

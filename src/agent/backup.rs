@@ -33,14 +33,15 @@ pub(crate) mod volume;
 
 use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
-use crate::agent::state::backups::{self, CLUSTER, Settings};
+use crate::agent::state::annotations::BACKUP_SETTINGS;
+use crate::agent::state::backups::{CLUSTER, Settings};
 use crate::api::{ApiError, ErrorCode};
 use crate::restic::{self, Access, Call, Observer, Restic, ResticError};
 use crate::transfer::link::on_thread;
 pub(crate) use scheduler::spawn;
 
 pub(crate) fn settings(cx: &Context) -> Result<Settings, ApiError> {
-    backups::settings(&cx.map_view()).ok_or_else(|| {
+    BACKUP_SETTINGS.get(&cx.map_view(), &())?.ok_or_else(|| {
         ApiError::new(ErrorCode::Usage, "this cluster has no backup location")
             .hint("set one with 'flocker backup enable', or read another cluster's with --from")
     })

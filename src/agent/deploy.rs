@@ -13,6 +13,7 @@ pub(crate) mod restore;
 mod sets;
 mod siblings;
 
+use crate::agent::model::{self, Decode as _};
 use crate::agent::placement::allocate::Candidate;
 use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, VolumeDraft, policy, route};
@@ -164,7 +165,8 @@ pub(crate) fn plan_with(
             placer.check_instances(draft, (id, instances))?;
         }
         let new = service_spec(draft, id, volume);
-        let new = ServiceSpec { engine, instances, member, stopped, restarts, ..new };
+        let mut new = ServiceSpec { engine, instances, member, stopped, restarts, ..new };
+        model::inherit_baseline(&mut new, old);
         let change = plan.put(old, new, |p| &mut p.services);
         plan.note(ChangedRecord::Service, draft.name.to_string(), change);
     }
@@ -174,16 +176,23 @@ pub(crate) fn plan_with(
     Ok(plan)
 }
 
-/// A job runs once for each deployment that changes a service.
+/// A job runs once for each deployment that changes more of a service than its policy.
 fn rerun_jobs(plan: &mut Plan, existing: &Existing) {
-    if plan.services.is_empty() {
+    let policy_only = plan.policy_only(existing);
+    if plan.services.len() == policy_only.len() {
         return;
+    }
+    let runs_once = |job: &ServiceSpec| job.options().job && !job.options().is_one_off_only();
+    for job in &mut plan.services {
+        if runs_once(job) && policy_only.contains(job.name.as_str()) {
+            job.restarts = job.restarts.wrapping_add(1);
+        }
     }
     let services = plan.changes.iter_mut().filter(|it| it.record == ChangedRecord::Service);
     for change in services.filter(|it| it.change == ChangeKind::Unchanged) {
         let old =
             Name::new(change.name.as_str()).ok().and_then(|name| existing.services.get(&name));
-        if let Some(job) = old.filter(|it| it.options().job && !it.options().is_dormant()) {
+        if let Some(job) = old.filter(|old| runs_once(old)) {
             plan.services
                 .push(ServiceSpec { restarts: job.restarts.wrapping_add(1), ..job.clone() });
             change.change = ChangeKind::Changed;
@@ -229,6 +238,27 @@ fn plan_routes(
 }
 
 impl Plan {
+    /// The names of the services of which only the policy changes.
+    pub(crate) fn policy_only(&self, existing: &Existing) -> BTreeSet<String> {
+        let keeps_container = |new: &&ServiceSpec| {
+            existing
+                .services
+                .get(&new.name)
+                .is_some_and(|old| model::hashed(old) == model::hashed(new))
+        };
+        self.services.iter().filter(keeps_container).map(|new| new.name.to_string()).collect()
+    }
+
+    /// All nodes must agree on a revision, so with an older one a new policy is an ordinary update.
+    pub(crate) fn drop_baselines(&mut self, existing: &Existing, old_node: &Name) {
+        for name in self.policy_only(existing) {
+            self.shortfalls.push(format!(
+                "this change restarts service {name}, because node {old_node} runs an older release"
+            ));
+        }
+        self.services.iter_mut().for_each(|new| model::inherit_baseline(new, None));
+    }
+
     fn note(&mut self, record: ChangedRecord, name: String, change: ChangeKind) {
         self.changes.push(Change { record, name, change });
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flocker_gossip::map::Annotation;
 use flocker_network::router::Router;
 use flocker_network::{Range, kernel};
 
@@ -15,7 +14,7 @@ mod probes;
 
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
-use crate::agent::state::network::RANGE_KEY;
+use crate::agent::state::annotations::NETWORK_RANGE;
 use crate::supervisor::Supervisor;
 
 /// Must precede the first start of a container.
@@ -67,7 +66,7 @@ fn choose_range(cx: &Context, is_alone: bool) {
     let free =
         Range::SUGGESTED.into_iter().find(|range| !routes.iter().any(|it| range.overlaps(*it)));
     if let Some(range) =
-        free.filter(|it| *it != Range::default() && cx.map_view().annotation(RANGE_KEY).is_none())
+        free.filter(|it| *it != Range::default() && !NETWORK_RANGE.contains(&cx.map_view(), &()))
         && let Err(error) = set_range(cx, range)
     {
         tracing::warn!(%error, "cannot set the containers' address range");
@@ -75,5 +74,5 @@ fn choose_range(cx: &Context, is_alone: bool) {
 }
 
 pub(crate) fn set_range(cx: &Context, range: Range) -> Result<(), flocker_gossip::map::MapError> {
-    cx.map.edit_annotated(&[], &[Annotation::set(RANGE_KEY.to_owned(), range.to_string().into())])
+    cx.map.edit_annotated(&[], &[NETWORK_RANGE.set(&(), &range)])
 }

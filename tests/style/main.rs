@@ -42,6 +42,27 @@ fn check(shown: &str, text: &str, faults: &mut Vec<String>) {
 }
 
 #[test]
+fn the_agent_decodes_labels_and_annotations_in_one_module_each() {
+    const LABELS: &[&str] = &[".behaviour()", ".member_of()", ".is_dormant()", "::behaviour)"];
+    const ANNOTATIONS: &[&str] = &[".annotation(", ".annotations(", "Annotation::"];
+    let owners = [("model.rs", LABELS), ("state/annotations/family.rs", ANNOTATIONS)];
+    let mut faults = Vec::new();
+    for (path, text) in source::all() {
+        if !path.starts_with("src/agent") || source::is_test(&path) || path.contains("/testing") {
+            continue;
+        }
+        let code = source::production(&text).concat();
+        for (owner, calls) in
+            owners.iter().filter(|(owner, _)| path != format!("src/agent/{owner}"))
+        {
+            let found = calls.iter().filter(|call| code.contains(**call));
+            faults.extend(found.map(|call| format!("{path}: {call} belongs in {owner}")));
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
 fn the_checks_can_fail() {
     let mut faults = Vec::new();
     let long = format!("//! x\n{}", "let x = 1;\n".repeat(MAX_PRODUCTION_LINES));

@@ -127,9 +127,7 @@ async fn lost_files(cx: &Arc<Context>, nodes: &BTreeSet<StoreId>) -> Vec<String>
         } else {
             query_peer(cx, node, &AddedRequest::MeasureLocalData, MEASURE_TIMEOUT).await?
         };
-        let has_arrived = |view: &MapView| {
-            found.iter().all(|(key, value)| view.annotation(key) == Some(value.as_bytes()))
-        };
+        let has_arrived = |view: &MapView| local_data::updates(view, &found).is_empty();
         cx.until_map(has_arrived).await;
         has_arrived(&cx.map_view()).then_some(node)
     };

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ProjectSpec, ServiceSpec};
 
-use super::status::causes::{Fault, Finding};
 use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::model::Decode as _;
 use crate::agent::state::{ensembles, lifecycle};
 use crate::api::{ServiceState, Status, VolumeStatus};
 use crate::manifest::recognition::{Candidate, needs_majority, recognize};
@@ -15,7 +16,7 @@ use crate::manifest::recognition::{Candidate, needs_majority, recognize};
 pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
     let view = cx.map_view();
     for member in view.services().map(|it| &it.spec).filter(|it| !ensembles::was_setup(&view, it)) {
-        let Some(name) = member.options().member_of() else { continue };
+        let Some(name) = member.options().ensemble() else { continue };
         about_volume(cx, &view, member, status, found);
         let all = ensembles::siblings(&view, member);
         if all.first().is_some_and(|first| first.id == member.id)
@@ -23,22 +24,18 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
         {
             let causes = all.iter().flat_map(|one| {
                 let node = one.volume_id().and_then(|volume| master_of(&view, volume));
-                node.map(|node| Fault::NodeDown(cx.name_of(node)))
+                node.map(|node| Kind::NodeDown.of_node(&cx.name_of(node)))
                     .into_iter()
-                    .chain([Fault::Service(one.name.clone())])
+                    .chain([Kind::ServiceDown.of_service(&one.name)])
             });
-            let fault = Fault::Other(format!("the majority of {}", member.name));
-            found.extend(
-                risk(cx, &view, &name, &all, status)
-                    .map(|risk| risk.fault(fault).caused_by(causes)),
-            );
+            found.extend(risk(cx, &view, &name, &all, status).map(|risk| risk.caused_by(causes)));
         }
     }
     found.extend(view.projects().flat_map(|it| undeclared(&view, &it.spec)));
     found.extend(cx.network.without_primary().into_iter().map(|name| {
-        Finding::warning(format!(
-            "connections to {name} wait: not exactly one member passes its 'primary' test"
-        ))
+        let text =
+            format!("connections to {name} wait: not exactly one member passes its 'primary' test");
+        Finding::warning(Kind::NoPrimary.of_item(name), text)
     }));
 }
 
@@ -55,21 +52,22 @@ fn about_volume(
     if volume.policy.failover != Failover::Manual {
         let command = Some(format!("flocker volume set {} --failover manual", volume.name));
         let text = format!("member {name} can fail over to an older snapshot");
-        return found.push(Finding::warning(text).command(command));
+        let id = Kind::MemberFailover.of_service(name);
+        return found.push(Finding::warning(id, text).command(command));
     }
     for shown in status.volumes.iter_mut().filter(|it| it.id == volume.id) {
         shown.why_not = Some(format!("{name} {}", VolumeStatus::OF_MEMBER));
     }
-    let fault = Fault::NoMaster(volume.name.clone());
-    for one in found.iter_mut().filter(|one| one.fault == fault) {
-        one.entry.command.take_if(|command| !command.contains("--force"));
+    let id = Kind::NoMaster.of_volume(&volume.name);
+    for one in found.iter_mut().filter(|one| one.id == id && !one.is_forced) {
+        one.command = None;
     }
-    for entry in found.iter_mut().filter(|one| one.fault == fault && !cx.is_live(master)) {
+    for entry in found.iter_mut().filter(|one| one.id == id && !cx.is_live(master)) {
         let node = cx.name_of(master);
         let text = format!(
             "member {name} is down until {node} returns; if that is gone for good, see 'flocker service replace --help'"
         );
-        *entry = Finding::warning(text).fault(fault.clone()).caused_by([Fault::NodeDown(node)]);
+        *entry = Finding::warning(id.clone(), text).caused_by([Kind::NodeDown.of_node(&node)]);
     }
 }
 
@@ -94,9 +92,10 @@ fn risk(
         it.engine.container().is_some_and(|own| needs_majority(own, &it.command))
     };
     let needed = if size <= 2 && !all.iter().all(votes) { 1 } else { size / 2 + 1 };
+    let id = Kind::MemberMajority.of_service(&all.first()?.name);
     if count < needed {
         let text = format!("only {count} of the {size} members of {name} are healthy");
-        return Some(Finding::critical(text));
+        return Some(Finding::critical(id, text));
     }
     // With fewer than three zones, no placement survives the loss of each.
     let zone_of = |node| Some(format!("zone {}/{}", cx.region_of(node)?, cx.zone_of(node)?));
@@ -118,7 +117,7 @@ fn risk(
         "the loss of {domain} would leave {name} with {} of its {size} members",
         count - there
     );
-    Some(Finding::warning(text).command((there > 1).then(|| "flocker rebalance".to_owned())))
+    Some(Finding::warning(id, text).command((there > 1).then(|| "flocker rebalance".to_owned())))
 }
 
 fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Finding> {
@@ -127,7 +126,7 @@ fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Finding> {
         let service = *instances.first()?;
         let volume = view.volume(&service.volume_id()?)?;
         let is_open = volume.policy.failover != Failover::Manual
-            && service.options().behaviour().member_of.is_none();
+            && service.options().policy().member_of.is_none();
         let container = service.engine.container().filter(|it| is_open && !it.options.job)?;
         let (endpoints, settings) =
             (project.endpoints.get(key)?, (&service.command[..], &service.environment));
@@ -146,7 +145,7 @@ fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Finding> {
             "{all} seem to replicate one another, and a failover would restart one on an older snapshot: \
                             deploy them with {apart}'x-flocker: {{member-of: {kind}}}', or with 'member-of: false' if they do not"
         );
-        Finding::warning(text)
+        Finding::warning(Kind::MemberFailover.of_item(all), text)
     };
     recognize(&candidates).into_iter().map(advice).collect()
 }

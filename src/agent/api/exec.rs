@@ -16,6 +16,7 @@ pub(crate) mod session;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::has_docker;
+use crate::agent::model::Decode as _;
 use crate::agent::service::stateless;
 use crate::agent::state;
 use crate::agent::state::lifecycle::one_off;
@@ -118,7 +119,7 @@ async fn id_there(
 type Subject = (ServiceId, Option<ServiceId>);
 
 fn subject(node: StoreId, spec: &ServiceSpec) -> Subject {
-    if spec.options().is_dormant() {
+    if spec.options().is_one_off_only() {
         return (spec.id, Some(one_off::id_of(spec.id, one_off::SCHEDULED)));
     }
     (spec.id, spec.volume.is_none().then(|| state::stateless::id_of(node, spec.id, 0)))
@@ -214,7 +215,7 @@ async fn logs(
     let place = || only.or_else(|| place_of(cx, &spec));
     let mut node = match place() {
         Some(node) => node,
-        None if spec.options().is_dormant() && spec.volume.is_none() => return Ok(()),
+        None if spec.options().is_one_off_only() && spec.volume.is_none() => return Ok(()),
         None => last_place(cx, &spec).await?,
     };
     if only.is_none() {

@@ -7,10 +7,10 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Name, StoreId};
 use flocker_gossip::model::{NodeAttribute, PlacementRules, ServiceSpec};
 
-use super::status::causes::{Fault, Finding};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::images::{Copies, copies};
+use crate::agent::finding::{Finding, Kind};
 use crate::agent::placement::images::{ARCHITECTURE_LABEL, ImageState};
 use crate::api::ApiError;
 
@@ -35,11 +35,11 @@ pub(super) fn findings(cx: &Context) -> Vec<Finding> {
         let name = &image.container.image;
         let service = &image.service.name;
         let held = image.states.iter().filter(|(_, state)| **state == ImageState::Held);
-        let finding = Finding::warning(format!("image {name} of service {service} {problem}"))
-            .fault(Fault::Other(format!("copies of {name}")))
-            .caused_by(image.missing.iter().map(|node| Fault::DiskFull(cx.name_of(*node))))
-            .caused_by(held.map(|(node, _)| Fault::NodeDown(cx.name_of(*node))))
-            .caused_by([Fault::Service(service.clone())]);
+        let text = format!("image {name} of service {service} {problem}");
+        let finding = Finding::warning(Kind::ImageCopies.of_item(name), text)
+            .caused_by(image.missing.iter().map(|node| Kind::DiskFull.of_node(&cx.name_of(*node))))
+            .caused_by(held.map(|(node, _)| Kind::NodeDown.of_node(&cx.name_of(*node))))
+            .caused_by([Kind::ServiceDown.of_service(service)]);
         found.entry(name).or_insert(finding);
     }
     found.into_values().collect()
@@ -53,7 +53,7 @@ fn problem(cx: &Context, image: &Copies<'_>) -> Option<String> {
     };
     if image.missing.is_empty() {
         let is_alone = image.holders.len() == 1 && !image.service.options().pinned;
-        let foreign = image.foreign.filter(|_| is_alone)?;
+        let foreign = image.foreign.as_ref().filter(|_| is_alone)?;
         return Some(format!(
             "runs only on {}: it does not exist for {foreign}",
             names(&image.holders)

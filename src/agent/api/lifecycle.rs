@@ -1,10 +1,14 @@
 //! What the API shows of, and does about, services that wait for a dependency, have exited, or are global.
 
+use std::collections::BTreeSet;
+
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 
 use crate::agent::context::Context;
 use crate::agent::context::placement::{hosts, needs_of};
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::{Site, shares};
 use crate::agent::state::lifecycle::{
     Phase, before_update, effective, is_unhealthy, named, schedule,
@@ -12,8 +16,7 @@ use crate::agent::state::lifecycle::{
 use crate::agent::state::{local_data, updates};
 use crate::agent::volume::pending_edits;
 use crate::api::{
-    ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, ErrorCode, ServiceState, Severity,
-    Status,
+    ApiError, ChangeKind, ChangedRecord, DeployReply, ErrorCode, ServiceState, Status,
 };
 
 /// A service as it is expected to run now: not at all if it waits or has exited, and on each node that can run it if
@@ -61,8 +64,7 @@ pub(super) fn check_can_start(cx: &Context, service: &ServiceSpec) -> Result<(),
             (name.clone(), format!("service {name} exited with code {code}"))
         }
         Phase::Waiting(Dependency { service: other, condition: Condition::Healthy })
-            if service.options().behaviour().plain
-                && named(&view, &other).iter().any(has_failed) =>
+            if service.options().setup().plain && named(&view, &other).iter().any(has_failed) =>
         {
             let text = format!("service {name} is waiting for {other}, which is unhealthy");
             (other, text)
@@ -85,11 +87,12 @@ fn obstacle(cx: &Context, dependency: &Dependency) -> Option<&'static str> {
     }
 }
 
-pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
+pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
     let view = cx.map_view();
-    for (_, _, data) in local_data::all(&view).filter(|(_, node, _)| cx.is_live(*node)) {
+    for (service, node, data) in local_data::all(&view).filter(|(_, node, _)| cx.is_live(*node)) {
         let text = format!("{data}; mount a volume there");
-        status.attention.push(Attention { severity: Severity::Warning, text, command: None });
+        let id = Kind::LocalData.of_service(&service.name).on(&cx.name_of(node));
+        found.push(Finding::warning(id, text));
     }
     for shown in &mut status.services {
         let Some(spec) = view.service(&shown.id).map(|it| &it.spec).filter(|it| !it.stopped) else {
@@ -101,16 +104,15 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
             Phase::Active => {}
             Phase::Exited(0) => {
                 shown.state = ServiceState::Completed;
-                status.attention.extend(schedule_problem(cx, spec));
+                found.extend(schedule_problem(cx, spec));
             }
             Phase::Exited(code) => {
                 shown.state = ServiceState::Failed;
                 let text =
                     format!("service {name} exited with code {code} and will not be restarted");
                 let command = Some(format!("flocker service logs {name}"));
-                status
-                    .attention
-                    .insert(0, Attention { severity: Severity::Critical, text, command });
+                let id = Kind::ServiceDown.of_service(name);
+                found.push(Finding::critical(id, text).command(command));
             }
             Phase::Waiting(dependency) => {
                 shown.state = if is_down { ServiceState::Waiting } else { shown.state };
@@ -119,29 +121,29 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
                     .unwrap_or_default();
                 let subject = if is_down { "service" } else { "the update of service" };
                 let text = format!("{subject} {name} {}{which}", waits_for(&dependency));
-                status.attention.push(Attention {
-                    severity: Severity::Warning,
-                    text,
-                    command: None,
-                });
+                let kind = if is_down { Kind::ServiceDown } else { Kind::UpdateStalled };
+                let cause = is_down.then(|| Kind::ServiceDown.of_service(&dependency.service));
+                found.push(Finding::warning(kind.of_service(name), text).caused_by(cause));
             }
         }
     }
 }
 
 /// A scheduled job whose last finished run has failed, or that is overdue.
-fn schedule_problem(cx: &Context, service: &ServiceSpec) -> Option<Attention> {
+fn schedule_problem(cx: &Context, service: &ServiceSpec) -> Option<Finding> {
     let (name, now) = (&service.name, cx.clock.wall());
     let job = schedule::job(&cx.map_view(), service, now)?;
-    let text = match job.runs.iter().find(|run| run.has_ended()) {
+    let warning = |text| Finding::warning(Kind::JobFailing.of_service(name), text);
+    let found = match job.runs.iter().find(|run| run.has_ended()) {
         _ if job.next.is_some_and(|next| next + schedule::CATCH_UP < now) => {
-            format!("job {name} is behind its schedule")
+            warning(format!("job {name} is behind its schedule"))
         }
-        Some(run) if run.exit_code != Some(0) => format!("job {name} failed: {}", run.result()),
+        Some(run) if run.exit_code != Some(0) => {
+            warning(format!("job {name} failed")).reason(&run.result())
+        }
         _ => return None,
     };
-    let command = Some(format!("flocker jobs /{name}"));
-    Some(Attention { severity: Severity::Warning, text, command })
+    Some(found.command(format!("flocker jobs /{name}")))
 }
 
 /// Records that a service runs as it is until its update has met its dependencies. `view` is the map
@@ -161,7 +163,7 @@ pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
 
 /// Runs a service that has exited once more.
 pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<ServiceSpec, ApiError> {
-    if service.options().is_dormant() {
+    if service.options().is_one_off_only() {
         let text = format!("service {} runs only on a schedule or on demand", service.name);
         let hint = format!("run it now: flocker run {}", service.name);
         return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
@@ -182,23 +184,23 @@ pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<Service
 }
 
 /// After a deployment, runs those of its unchanged services again that have failed, or that have completed while
-/// other services changed.
-pub(super) async fn rerun_exited(cx: &Context, reply: &mut DeployReply) -> Result<(), ApiError> {
-    let is_changed = reply
-        .changes
-        .iter()
-        .any(|it| it.record == ChangedRecord::Service && it.change != ChangeKind::Unchanged);
-    for change in reply
-        .changes
-        .iter_mut()
-        .filter(|it| it.record == ChangedRecord::Service && it.change == ChangeKind::Unchanged)
-    {
+/// other services changed. A new policy does not count as a change.
+pub(super) async fn rerun_exited(
+    cx: &Context,
+    reply: &mut DeployReply,
+    policy_only: &BTreeSet<String>,
+) -> Result<(), ApiError> {
+    let services = reply.changes.iter_mut().filter(|line| line.record == ChangedRecord::Service);
+    let (unchanged, changed): (Vec<_>, Vec<_>) = services
+        .partition(|line| line.change == ChangeKind::Unchanged || policy_only.contains(&line.name));
+    let is_changed = !changed.is_empty();
+    for change in unchanged {
         let spec = change
             .name
             .parse()
             .ok()
             .and_then(|name| Some(cx.map_view().service_named(&name)?.spec.clone()))
-            .filter(|it| !it.options().is_dormant());
+            .filter(|it| !it.options().is_one_off_only());
         if let Some(spec) =
             spec.filter(|it| matches!(cx.phase(it), Phase::Exited(code) if code != 0 || is_changed))
         {

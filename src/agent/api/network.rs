@@ -4,7 +4,8 @@ use flocker_network::{Range, kernel};
 
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::{Context, error};
-use crate::agent::{network, state};
+use crate::agent::network;
+use crate::agent::state::annotations::NETWORK_RANGE;
 use crate::api::{ApiError, ErrorCode, NetworkContainer, NetworkStatus, RangeRequest};
 
 pub(super) fn handle(
@@ -13,7 +14,7 @@ pub(super) fn handle(
 ) -> Result<NetworkStatus, ApiError> {
     change.map_or(Ok(()), |request| set_range(cx, request))?;
     let (view, mut status) = (cx.map_view(), NetworkStatus::default());
-    status.range = state::network::range(&view).to_string();
+    status.range = cx.network.range().to_string();
     for (id, service) in &cx.network.directory.borrow().services {
         let Some(listed) = view.service(id) else { continue };
         for endpoint in &service.endpoints {
@@ -32,7 +33,7 @@ pub(super) fn handle(
 fn set_range(cx: &Context, request: &RangeRequest) -> Result<(), ApiError> {
     let refusal = |text: String| ApiError::new(ErrorCode::Usage, text);
     let (range, view) = (request.range.parse::<Range>().map_err(refusal)?, cx.map_view());
-    if range == state::network::range(&view) {
+    if NETWORK_RANGE.get(&view, &()).is_ok_and(|stored| stored.unwrap_or_default() == range) {
         return Ok(());
     }
     let mut routes = vec![(cx.me, kernel::node_routes())];

@@ -11,59 +11,29 @@ use flocker_base::Name;
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::SecretName;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 
 mod address;
+mod alert;
 mod message;
 mod sender;
 mod tracker;
 
-use super::status::causes::{Fault, Finding};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks, require};
 use crate::agent::context::lookup::require_member;
-use crate::agent::state::backups::{read, set};
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::state::annotations::{NOTIFY_FAILURE, NOTIFY_RECEIVER, NOTIFY_TOLD};
+use crate::agent::state::notifications::{Failure, Receiver};
 use crate::api::{ApiError, ErrorCode, NotifyRequest, ReceiverKind, ReceiverList, ReceiverStatus};
 use address::Address;
 use message::Message;
 pub(crate) use sender::spawn;
 
-const RECEIVERS: &str = "notify/receiver/";
 const MAX_RECEIVERS: usize = 16;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Receiver {
-    name: Name,
-    kind: ReceiverKind,
-    host: String,
-    /// The encrypted address, in Base64.
-    sealed: String,
-}
-
-/// The latest of the failed deliveries in a row.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Failure {
-    node: Name,
-    count: u32,
-    error: String,
-}
-
 impl Receiver {
-    fn key(&self) -> String {
-        format!("{RECEIVERS}{}", self.name)
-    }
-
-    /// The start of the keys that record what it has been told.
-    fn records(&self) -> String {
-        format!("notify/told/{}/", self.name)
-    }
-
-    fn failure_key(&self) -> String {
-        format!("notify/failure/{}", self.name)
-    }
-
     fn failure(&self, view: &MapView) -> Option<Failure> {
-        read(view, &self.failure_key())
+        NOTIFY_FAILURE.readable(view, &self.name)
     }
 
     fn address(&self, cx: &Context) -> Result<Address> {
@@ -84,8 +54,10 @@ impl Receiver {
     }
 
     fn forget(&self, view: &MapView) -> Vec<Annotation> {
-        let told = view.annotations(self.records()).map(|(id, _)| self.records() + id);
-        told.chain([self.failure_key()]).map(Annotation::remove).collect()
+        let told = NOTIFY_TOLD.keys(view).filter(|(name, _)| *name == self.name);
+        told.map(|key| NOTIFY_TOLD.remove(&key))
+            .chain([NOTIFY_FAILURE.remove(&self.name)])
+            .collect()
     }
 
     fn status(self, sender: Name, error: Option<String>) -> ReceiverStatus {
@@ -98,9 +70,7 @@ fn sealing_name() -> SecretName {
 }
 
 fn receivers(view: &MapView) -> Vec<Receiver> {
-    view.annotations(RECEIVERS.to_owned())
-        .filter_map(|(_, value)| serde_json::from_slice(value).ok())
-        .collect()
+    NOTIFY_RECEIVER.all(view).map(|(_, receiver)| receiver).collect()
 }
 
 /// The receivers for which a retry has failed too.
@@ -109,9 +79,9 @@ pub(super) fn failures(view: &MapView) -> Vec<Finding> {
         let Failure { node, error, .. } =
             receiver.failure(view).filter(|failure| failure.count > 1)?;
         let name = receiver.name;
-        let found =
-            Finding::warning(format!("notifications to {name} are failing (on {node}: {error})"));
-        Some(found.command(format!("flocker notify test {name}")).fault(Fault::Receiver(name)))
+        let text = format!("notifications to {name} are failing (on {node}: {error})");
+        let found = Finding::warning(Kind::ReceiverFailing.of_item(name.as_str()), text);
+        Some(found.command(format!("flocker notify test {name}")))
     };
     receivers(view).into_iter().filter_map(finding).collect()
 }
@@ -131,7 +101,7 @@ pub(super) async fn handle(cx: &Context, request: NotifyRequest) -> Result<Recei
         NotifyRequest::Add { name, kind, url } => add(cx, name, kind, url.bytes())?,
         NotifyRequest::Remove { name } => {
             let receiver = find(name)?;
-            [receiver.forget(&view), vec![Annotation::remove(receiver.key())]].concat()
+            [receiver.forget(&view), vec![NOTIFY_RECEIVER.remove(&receiver.name)]].concat()
         }
         NotifyRequest::Test { name: Some(name) } => return test(cx, vec![find(name)?]).await,
         NotifyRequest::Test { name: None } => return test(cx, receivers(&view)).await,
@@ -177,7 +147,7 @@ fn add(
         .seal(&sealing_name(), url, cx.random32())
         .map_err(|error| ApiError::internal(error.to_string()))?;
     let receiver = Receiver { name, kind, host: address.host, sealed: BASE64.encode(&sealed) };
-    Ok([receiver.forget(&view), vec![set(receiver.key(), &receiver)]].concat())
+    Ok([receiver.forget(&view), vec![NOTIFY_RECEIVER.set(&receiver.name, &receiver)]].concat())
 }
 
 async fn test(cx: &Context, receivers: Vec<Receiver>) -> Result<ReceiverList, ApiError> {

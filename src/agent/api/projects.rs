@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
-use flocker_gossip::model::ProjectSpec;
+use flocker_gossip::model::{ProjectSpec, UpdatePolicy};
 
 use super::project_images::{self, inspect};
 use super::project_removal::remove_services;
+use super::spec_diff::{changes, of_updates};
 use super::{
-    AgentOperations, apply, bundles, existing, image_pins, lifecycle, placement, project_clones,
+    AgentOperations, apply, bundles, existing, image_pins, placement, project_clones,
     project_files, registry_logins, services,
 };
 use crate::agent::context::Context;
@@ -25,9 +26,11 @@ use crate::agent::deploy::project::{
     self, Images, Mesh, Resolution, Resolved, application, endpoints, set_of, unit,
 };
 use crate::agent::deploy::{mounts_whole, volume_changes};
+use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::Networks;
 use crate::agent::state;
-use crate::agent::state::lifecycle::schedule;
+use crate::agent::state::annotations::PROJECT;
+use crate::agent::state::lifecycle::{named, schedule};
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, ErrorCode, FieldChange, PlanReply,
     PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest, RouteStatus, Status,
@@ -115,12 +118,12 @@ impl<'a> Setting<'a> {
         let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
         let is_adopter = request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless);
         let mut mesh = mesh(cx, |name| !is_adopter || *name == project.name);
-        let mut history = state::projects::history(&view, &project.name);
+        let mut history = PROJECT.get(&view, &project.name)?;
         let warning =
             application::check(request, directory, &mesh, &history.clone().unwrap_or_default())?;
         let cloning = cloning::prepare(request, &mut mesh)?;
         if let Some(source) = request.clone_from.as_ref().filter(|_| !cloning.volumes.is_empty()) {
-            let source = state::projects::history(&view, &source.project).unwrap_or_default();
+            let source = PROJECT.get(&view, &source.project)?.unwrap_or_default();
             history = Some(History { is_inherited: true, ..source });
         }
         Ok(Self { mesh, cloning, history, directory, warning })
@@ -132,7 +135,13 @@ impl<'a> Setting<'a> {
         request: &ProjectRequest,
         images: &Images,
     ) -> Result<Resolution, ApiError> {
-        if request.project.deployment.services.iter().any(|it| it.engine.options().is_dormant()) {
+        if request
+            .project
+            .deployment
+            .services
+            .iter()
+            .any(|it| it.engine.options().is_one_off_only())
+        {
             capabilities::require(cx, Capability::Sessions)?;
         }
         let mut services = request.project.deployment.services.iter();
@@ -236,16 +245,18 @@ async fn deploy_with(
     warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
     let removed: Vec<&Name> = orphans.iter().map(unit).collect();
     let ports = endpoints::port_changes(mesh, &record, &removed);
-    let networks = endpoints::network_changes(mesh, &record);
     let mut services = record.services.clone();
     services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
     let mut rules = rules(&request.project, &record, &deployment)?;
     if placement::has_regions(cx) {
         prefer_one_region(&mut rules, &deployment);
     }
+    let policy = |key| request.project.updates.get(key).copied().unwrap_or_default();
+    let policies = services.iter().map(|(key, name)| (name.clone(), policy(key))).collect();
+    let others = other_changes(cx, &policies, &endpoints::network_changes(mesh, &record));
     if request.plan {
         let mut reply = services::plan(cx, &deployment, &rules)?;
-        add_networks(&mut reply, networks);
+        add_fields(&mut reply, others);
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
         reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
@@ -261,16 +272,12 @@ async fn deploy_with(
         write(cx, &record, Some(&history)).await?;
         project_clones::create(cx, clones).await?;
     }
-    let policies = request.project.updates.iter();
-    let policies =
-        policies.filter_map(|(key, it)| Some((services.get(key)?.clone(), *it))).collect();
     let (mut reply, ruled) =
         apply(cx, &deployment, Some((&record, &history)), &policies, &rules).await?;
-    lifecycle::rerun_exited(cx, &mut reply).await?;
     placement::report(&ruled, &mut reply);
     for change in &mut reply.changes {
         match change.record {
-            ChangedRecord::Service if networks.contains_key(&change.name) => {
+            ChangedRecord::Service if others.contains_key(&change.name) => {
                 change.change = ChangeKind::Changed;
             }
             ChangedRecord::Volume if cloned.contains(&change.name) => {
@@ -296,12 +303,33 @@ fn planned_removal(service: &Name) -> PlannedChange {
     }
 }
 
-/// Marks the services whose networks change.
-fn add_networks(plan: &mut PlanReply, mut networks: BTreeMap<String, FieldChange>) {
+/// For each deployed service, the changes to settings that are stored outside its definition.
+fn other_changes(
+    cx: &Context,
+    policies: &BTreeMap<Name, UpdatePolicy>,
+    networks: &BTreeMap<String, FieldChange>,
+) -> BTreeMap<String, Vec<FieldChange>> {
+    let view = cx.map_view();
+    let mut found = BTreeMap::new();
+    for (name, policy) in policies {
+        for service in named(&view, name) {
+            let before = of_updates(state::updates::policy(&view, service.id));
+            let mut fields = changes(&before, &of_updates(*policy));
+            fields.extend(networks.get(name.as_str()).cloned());
+            found.insert(service.name.to_string(), fields);
+        }
+    }
+    found.retain(|_, fields| !fields.is_empty());
+    found
+}
+
+fn add_fields(plan: &mut PlanReply, mut others: BTreeMap<String, Vec<FieldChange>>) {
     for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
-        if let Some(field) = networks.remove(&change.name) {
+        if let Some(fields) = others.remove(&change.name)
+            && change.change != ChangeKind::Removed
+        {
             change.change = ChangeKind::Changed;
-            change.fields.push(field);
+            change.fields.extend(fields);
         }
     }
 }

@@ -10,11 +10,12 @@ use flocker_gossip::model::{VolumeSpec, VoterConfig};
 use futures_util::{StreamExt as _, stream};
 
 use super::reports::{own_report, report_of};
-use super::status::causes::{Fault, Finding};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
 use crate::agent::context::nodes::has_docker;
 use crate::agent::context::placement::takeover_order;
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::{CopyReport, Report};
 use crate::api::{
     ApiError, ErrorCode, Liveness, PromoteRequest, RecoveryPlan, Status, VolumeRecovery,
@@ -67,11 +68,14 @@ async fn live_reports(cx: &Arc<Context>) -> Result<BTreeMap<StoreId, Report>, Ap
         stream::iter(cx.live_peers()).map(ask).buffer_unordered(MAX_ASKED_AT_ONCE).collect().await;
     let mut reports = BTreeMap::from([(cx.me, own_report(cx).await)]);
     for (peer, report) in answers {
-        let report = report.filter(|report| report.more_after.is_none()).ok_or_else(|| {
-            let text =
-                format!("{} counts as live, but did not report its replicas", cx.name_of(peer));
-            ApiError::new(ErrorCode::Busy, text).hint("try again in a moment")
-        })?;
+        let report = report
+            .map(|(report, _)| report)
+            .filter(|report| report.more_after.is_none())
+            .ok_or_else(|| {
+                let text =
+                    format!("{} counts as live, but did not report its replicas", cx.name_of(peer));
+                ApiError::new(ErrorCode::Busy, text).hint("try again in a moment")
+            })?;
         reports.insert(peer, report);
     }
     Ok(reports)
@@ -121,7 +125,7 @@ fn plan_volume(
             Some(copy.takeover.as_ref().map(|report| report.taken_at).unwrap_or_default());
         let view = cx.map_view();
         let member =
-            view.services_with(volume.id).find(|service| service.options().member_of().is_some());
+            view.services_with(volume.id).find(|service| service.options().ensemble().is_some());
         recovery.member = member.map(|service| service.name.clone());
     }
     // A volume in the trash has given up its name.
@@ -138,11 +142,13 @@ fn plan_volume(
 /// Points to `flocker recover` while no majority is live and a volume has no master.
 pub(super) fn advice(status: &Status, found: &[Finding]) -> Option<Finding> {
     let live = status.nodes.iter().filter(|node| node.liveness == Liveness::Live).count();
-    let stuck = found.iter().find(|finding| matches!(finding.fault, Fault::NoMaster(_)))?;
+    let stuck = found.iter().find(|finding| finding.id.kind == Kind::NoMaster)?;
     let is_member = status.nodes.iter().all(|node| node.liveness != Liveness::Removed);
     (is_member && live * 2 <= status.nodes.len()).then(|| {
         let text = "this node reaches no majority; if the others are permanently lost, recover all volumes at once";
-        Finding::warning(text.to_owned()).command("flocker recover --dry-run".to_owned()).caused_by(stuck.causes.clone())
+        Finding::warning(Kind::NoMajority.of_cluster(), text.to_owned())
+            .command("flocker recover --dry-run".to_owned())
+            .caused_by(stuck.causes.clone())
     })
 }
 

@@ -16,6 +16,7 @@ use super::{lifecycle, revisions};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{remote_master, require_master};
 use crate::agent::context::rpc_client::{self, call_peer};
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::{Reply, Request, RunningReport, ServiceReport};
 use crate::agent::service::stateless::{self, Count};
 use crate::agent::state;
@@ -193,7 +194,7 @@ async fn wait_until(
                     "is stopped"
                 } else if goal == Goal::Restored {
                     "is back at its previous definition"
-                } else if cx.is_active(spec) || spec.options().is_dormant() {
+                } else if cx.is_active(spec) || spec.options().is_one_off_only() {
                     "is ready"
                 } else {
                     "has completed"

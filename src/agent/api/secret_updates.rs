@@ -53,7 +53,7 @@ pub(super) async fn prepare(
     });
     let broken = if services.is_empty() { BTreeSet::new() } else { broken(cx).await };
     let (view, mut edits) = (cx.map_view(), Vec::new());
-    let is_stale = |saved: &saved_secrets::Saved<'_>| {
+    let is_stale = |saved: &saved_secrets::Saved| {
         updates::history(&view, saved.service)
             .first()
             .is_some_and(|oldest| saved.revision < oldest.number)
@@ -80,7 +80,7 @@ pub(super) async fn prepare(
 /// The services that do not work now, so that returning to their present state would not help.
 async fn broken(cx: &Arc<Context>) -> BTreeSet<ServiceId> {
     use ServiceState::{Completed, Failed, Starting, Stopped, Unhealthy, Waiting};
-    let services = mesh_status(Arc::clone(cx)).await.services.into_iter();
+    let services = mesh_status(Arc::clone(cx)).await.status.services.into_iter();
     let broken = services.filter(|service| {
         matches!(service.state, Starting | Unhealthy | Stopped | Waiting | Completed | Failed)
     });

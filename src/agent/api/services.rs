@@ -11,9 +11,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::placement::{self, Rules};
-use super::spec_diff::{Line, changes, of_service, of_volume};
+use super::spec_diff::{Line, changes, of_links, of_route, of_service, of_volume};
 use super::{AgentOperations, existing, lifecycle, rollout, secrets, stats};
 use crate::agent::context::Context;
+use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::old_node;
 use crate::agent::context::replicas::replica_nodes;
@@ -329,18 +330,34 @@ async fn standings(cx: &Arc<Context>, spec: &ServiceSpec) -> Vec<ServiceReport> 
     asked.join_all().await.into_iter().flatten().flatten().collect()
 }
 
+/// The records that a deployment has to write, and those that exist.
+pub(super) fn plan_records(
+    cx: &Context,
+    deployment: &Deployment,
+    rules: &Rules,
+) -> Result<(Plan, Existing), ApiError> {
+    lookup::require_member(cx)?;
+    deploy::project::check_version(deployment, old_node(cx).as_ref())?;
+    let existing = existing(cx);
+    let placer = placement::placer(cx, deployment, rules)?;
+    let now = cx.clock.wall();
+    let mut plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
+    let view = cx.map_view();
+    let mut nodes = view.nodes().filter(|node| !node.removed);
+    if let Some(old) = nodes.find(|node| lacks(cx, node.store, Capability::Policies)) {
+        plan.drop_baselines(&existing, &old.name);
+    }
+    Ok((plan, existing))
+}
+
 /// What the deployment would do now.
 pub(super) fn plan(
     cx: &Context,
     deployment: &Deployment,
     rules: &Rules,
 ) -> Result<PlanReply, ApiError> {
-    lookup::require_member(cx)?;
-    deploy::project::check_version(deployment, old_node(cx).as_ref())?;
-    let existing = existing(cx);
-    let (now, placer) = (cx.clock.wall(), placement::placer(cx, deployment, rules)?);
+    let (plan, existing) = plan_records(cx, deployment, rules)?;
     let (_, secrets) = secrets::deployed(cx, deployment)?;
-    let plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
     let places = |stores: &[StoreId]| {
         let names: Vec<String> = stores.iter().map(|it| cx.name_of(*it).to_string()).collect();
         names.join(", ")
@@ -385,14 +402,13 @@ fn compared(existing: &Existing, plan: Plan, places: impl Fn(&[StoreId]) -> Stri
     }
     for new in &plan.services {
         let old = existing.services.get(&new.name);
-        let before = old.map(|old| of_service(old, volume_of(old))).unwrap_or_default();
-        let differs = changes(&before, &of_service(new, volume_of(new)));
+        let lines = |own| [of_service(own, volume_of(own)), of_links(own, leads_to)].concat();
+        let differs = changes(&old.map(lines).unwrap_or_default(), &lines(new));
         fields.insert((kind(ChangedRecord::Service), new.name.to_string()), differs);
     }
     for new in &plan.routes {
-        let before = existing.routes.get(&new.key).and_then(|old| leads_to(old.service));
-        let after = leads_to(new.service);
-        let differs = vec![FieldChange { field: "leads to".to_owned(), before, after }];
+        let before = existing.routes.get(&new.key).map(|old| of_route(old, leads_to(old.service)));
+        let differs = changes(&before.unwrap_or_default(), &of_route(new, leads_to(new.service)));
         fields.insert((kind(ChangedRecord::Route), RouteKey::to_string(&new.key)), differs);
     }
     let removed = removed(existing, &plan);

@@ -3,11 +3,14 @@
 
 use std::time::Duration;
 
+use flocker_base::ServiceId;
 use flocker_gossip::map::redact::{HIDDEN, is_secret_option, is_secret_variable};
 use flocker_gossip::model::{
-    Failover, ImagePin, RestartPolicy, SecretUse, ServiceSpec, VolumePolicy,
+    ContainerSpec, Failover, ImagePin, InitialContent, PullPolicy, RestartPolicy, RouteSpec,
+    SecretUse, ServiceSpec, UpdatePolicy, VolumePolicy,
 };
 
+use crate::agent::model::{self, Decode as _, Policy, Setup};
 use crate::api::{FieldChange, Setting};
 
 /// What is shown for a secret that has changed.
@@ -50,13 +53,11 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add_some("mem_limit", container.memory.map(|bytes| format!("{bytes} bytes")));
         let cpus = container.cpus.map(|it| format!("{}.{:03}", it / 1000, it % 1000));
         lines.add_some("cpus", cpus);
-        let links: Vec<&str> = container.links.keys().map(String::as_str).collect();
-        lines.add_some("links", Some(links.join(", ")).filter(|links| !links.is_empty()));
-        let mode = container.options.network_mode.map(|it| format!("{it:?}").to_lowercase());
-        lines.add_some("network_mode", mode);
+        add_network(&mut lines, container);
         let mut options = container.options.clone();
-        options
-            .change_behaviour(|behaviour| *behaviour = flocker_gossip::model::Behaviour::default());
+        for label in model::LABELS {
+            options.set_label(label, None);
+        }
         for (field, value) in options.config.iter().chain(&options.host_config) {
             let is_secret = is_secret_option(field);
             lines.0.push(Line {
@@ -97,9 +98,48 @@ pub(super) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         None => lines.add("instances", &service.instances.to_string()),
     }
     add_options(&mut lines, service, volume);
+    add_policy(&mut lines, service.options().policy());
     lines.add_some("health", service.health_path.clone());
     lines.add("stop_grace_period", &span(service.stop_grace));
     lines.0
+}
+
+fn add_network(lines: &mut Lines, container: &ContainerSpec) {
+    let options = &container.options;
+    let main = container.port.filter(|_| !container.ports.is_empty());
+    lines.add_some("main port", main.map(|port| port.to_string()));
+    let links: Vec<&str> = container.links.keys().map(String::as_str).collect();
+    lines.add_some("links", Some(links.join(", ")).filter(|links| !links.is_empty()));
+    lines.add_some("network_mode", options.network_mode.map(word));
+    lines.add_some("network of", options.network_of.as_ref().map(ToString::to_string));
+    let Setup { addresses, cluster_socket, .. } = options.setup();
+    for (network, address) in addresses {
+        lines.add(&format!("ipv4_address.{network}"), &address.to_string());
+    }
+    let socket = cluster_socket.map(|is_cluster| if is_cluster { "cluster" } else { "node" });
+    lines.add_some("docker-socket", socket.map(str::to_owned));
+}
+
+fn add_policy(lines: &mut Lines, policy: Policy) {
+    let drain = policy.drain;
+    lines.add_some("carry-sessions", drain.ends_sessions.then(|| "false".to_owned()));
+    lines.add_some("drain-timeout", drain.timeout_ms.map(|millis| format!("{millis}ms")));
+    let files = drain.password_files.iter().map(|(user, path)| format!("{user}: {path}"));
+    lines.add_some("password-files", files.reduce(|all, next| format!("{all}, {next}")));
+    let member_of = policy.member_of.map(|name| if name.is_empty() { word(false) } else { name });
+    lines.add_some("member-of", member_of);
+    if let Some(primary) = policy.primary {
+        lines.add("primary.name", &primary.name);
+        lines.add("primary.test", &line(&primary.test));
+        lines.add("primary.follow", &word(primary.follow));
+    }
+    let delay = Duration::from_millis(policy.update_delay_ms);
+    lines.add_some("update_config.delay", (!delay.is_zero()).then(|| span(delay)));
+    lines.add_some("update_config.parallelism", policy.update_parallelism.map(word));
+    lines.add_some("direct", policy.direct.map(word));
+    let pull = policy.pull_policy;
+    lines.add_some("pull_policy", (pull != PullPolicy::Missing).then(|| word(pull)));
+    lines.add_some("runs snapshot hooks", policy.runs_hooks.then(|| word(true)));
 }
 
 /// A container's mounts and lifecycle.
@@ -120,38 +160,76 @@ fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
             &format!("mount {}", mount.target),
             &(source + if mount.read_only { " (read-only)" } else { "" }),
         );
+        let is_empty = mount.part().is_some_and(|part| part.initial == InitialContent::Empty);
+        lines.add_some(&format!("nocopy {}", mount.target), is_empty.then(|| word(true)));
     }
     let restart = match options.restart {
-        RestartPolicy::Always | RestartPolicy::Unset => None,
+        RestartPolicy::Unset => None,
+        RestartPolicy::Always => service.engine.container().map(|_| "always".to_owned()),
         RestartPolicy::OnFailure(None) => Some("on-failure".to_owned()),
         RestartPolicy::OnFailure(Some(limit)) => Some(format!("on-failure:{limit}")),
         RestartPolicy::Never => Some("no".to_owned()),
     };
     lines.add_some("restart", restart);
     lines.add_some("platform", options.platform.clone());
-    let drain = &options.drain;
-    lines.add_some("carry-sessions", drain.ends_sessions.then(|| "false".to_owned()));
-    lines.add_some("drain-timeout", drain.timeout_ms.map(|millis| format!("{millis}ms")));
-    let files = drain.password_files.iter().map(|(user, path)| format!("{user}: {path}"));
-    lines.add_some("password-files", files.reduce(|all, next| format!("{all}, {next}")));
-    let (behaviour, runs_once) = (options.behaviour(), options.job && !options.is_dormant());
-    lines.add_some("job", runs_once.then(|| format!("run {}", u64::from(service.restarts) + 1)));
-    let on_demand = behaviour.on_demand.then(|| "on demand".to_owned());
-    lines.add_some("schedule", behaviour.schedule.clone().or(on_demand));
-    let has_variables = service.engine.container().is_some() && !behaviour.plain;
+    lines.add_some("first volume", options.root_member.as_ref().map(ToString::to_string));
+    lines.add_some("pinned", options.pinned.then(|| word(true)));
+    let setup = options.setup();
+    let inherited = (!setup.inherited.is_empty()).then(|| serde_json::json!(setup.inherited));
+    lines.add_some("healthcheck from image", inherited.map(|fields| fields.to_string()));
+    let run = format!("run {}", u64::from(service.restarts) + 1);
+    let job = if options.is_one_off_only() { "one-off".to_owned() } else { run };
+    lines.add_some("job", options.job.then_some(job));
+    let on_demand = setup.on_demand.then(|| "on demand".to_owned());
+    let times = options.policy().schedule.into_iter().chain(on_demand);
+    lines.add_some("schedule", times.reduce(|all, next| format!("{all}, {next}")));
+    let has_variables = service.engine.container().is_some() && !setup.plain;
     lines.add_some(
         "storage",
-        behaviour.plain_directory.map(|it| if it { "dir" } else { "pool" }.to_owned()),
+        setup.plain_directory.map(|it| if it { "dir" } else { "pool" }.to_owned()),
     );
     lines.add_some("default variables", has_variables.then(|| "HOST, PORT, links".to_owned()));
     for dependency in &options.depends_on {
-        let optional =
-            if behaviour.optional.contains(&dependency.service) { ", optional" } else { "" };
+        let optional = if setup.optional.contains(&dependency.service) { ", optional" } else { "" };
         lines.add(
             &format!("depends_on.{}", dependency.service),
             &format!("{:?}{optional}", dependency.condition).to_lowercase(),
         );
     }
+}
+
+/// Where a service's links lead.
+pub(super) fn of_links(
+    service: &ServiceSpec,
+    name_of: impl Fn(ServiceId) -> Option<String>,
+) -> Vec<Line> {
+    let name = |id| name_of(id).unwrap_or_else(|| id.to_string());
+    let mut lines = Lines::default();
+    for (alias, link) in service.engine.container().iter().flat_map(|own| &own.links) {
+        lines.add(&format!("links.{alias}"), &format!("{}:{}", name(link.service), link.port));
+    }
+    for (alias, peer) in &service.options().peers {
+        lines.add(&format!("peers.{alias}"), &name(*peer));
+    }
+    lines.0
+}
+
+pub(super) fn of_updates(policy: UpdatePolicy) -> Vec<Line> {
+    let UpdatePolicy { monitor, failure_action, stop_first } = policy;
+    let mut lines = Lines::default();
+    lines.add("update_config.monitor", &span(monitor));
+    lines.add("update_config.failure_action", &word(failure_action));
+    lines.add("update_config.order", if stop_first { "stop-first" } else { "start-first" });
+    lines.0
+}
+
+pub(super) fn of_route(route: &RouteSpec, service: Option<String>) -> Vec<Line> {
+    let RouteSpec { key: _, service: _, certificate, told } = route;
+    let mut lines = Lines::default();
+    lines.add_some("leads to", service);
+    lines.add_some("certificate", certificate.as_ref().map(ToString::to_string));
+    lines.add_some("proxy-protocol", told.map(word));
+    lines.0
 }
 
 /// How a volume is kept.
@@ -224,6 +302,11 @@ impl Lines {
     }
 }
 
+/// A flag, a number or a variant as a file spells it.
+fn word(value: impl std::fmt::Debug) -> String {
+    format!("{value:?}").to_lowercase()
+}
+
 fn span(span: Duration) -> String {
     humantime::format_duration(span).to_string()
 }
@@ -241,86 +324,4 @@ fn line(words: &[String]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use flocker_base::{Name, ServiceId, VolumeId};
-    use flocker_gossip::model::{ContainerSpec, EngineKind, VolumeMount};
-
-    use super::*;
-
-    fn service(environment: &[(&str, &str)]) -> ServiceSpec {
-        let pair = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        ServiceSpec {
-            id: ServiceId::from_bytes([1; 16]),
-            name: Name::new("tally").expect("a name"),
-            command: ["sh", "-c", "echo it's $HOME"].map(str::to_owned).into(),
-            environment: environment.iter().map(pair).collect::<BTreeMap<_, _>>(),
-            volume: Some(VolumeMount {
-                volume: VolumeId::from_bytes([2; 16]),
-                path: "/data".into(),
-            }),
-            health_path: None,
-            stop_grace: Duration::from_secs(90),
-            engine: EngineKind::Process,
-            instances: 1,
-            member: None,
-            stopped: false,
-            restarts: 0,
-            secrets: Vec::new(),
-        }
-    }
-
-    fn texts(changes: &[FieldChange]) -> Vec<String> {
-        let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
-        let text =
-            |it: &FieldChange| format!("{}: {} > {}", it.field, or(&it.before), or(&it.after));
-        changes.iter().map(text).collect()
-    }
-
-    #[test]
-    fn a_definition_is_told_in_the_words_of_its_file() {
-        let lines: Vec<_> = of_service(&service(&[("A", "b")]), "data").into_iter().collect();
-        let shown: Vec<_> = lines
-            .into_iter()
-            .map(Line::shown)
-            .map(|it| format!("{}={}", it.name, it.value))
-            .collect();
-        let command = r"command=sh -c 'echo it'\''s $HOME'";
-        let rest = ["environment.A=b", "volumes=data:/data", "stop_grace_period=1m 30s"];
-        assert_eq!(shown, [&["engine=process", command][..], &rest].concat());
-    }
-
-    #[test]
-    fn only_what_differs_is_told_and_no_secret() {
-        let old =
-            service(&[("A", "b"), ("DB_PASSWORD", "x"), ("URL", "pg://me:pw@db/x"), ("C", "d")]);
-        let mut new = service(&[("A", "c"), ("DB_PASSWORD", "y"), ("URL", "pg://me:pw@db/x")]);
-        let image = ContainerSpec { image: "shop:2".to_owned(), ..ContainerSpec::default() };
-        new.engine = EngineKind::Container(Box::new(image));
-        let (old, new) = (of_service(&old, "data"), of_service(&new, "data"));
-        assert_eq!(
-            texts(&changes(&old, &new)),
-            [
-                "engine: process > container",
-                "image: - > shop:2",
-                "environment.A: b > c",
-                "environment.DB_PASSWORD: (hidden) > (changed, hidden)",
-                "default variables: - > HOST, PORT, links",
-                "environment.C: d > -",
-            ]
-        );
-        assert!(changes(&new, &new).is_empty());
-        let made = texts(&changes(&[], &new)).join("\n");
-        assert!(made.contains("environment.URL: - > (hidden)") && !made.contains("pw"), "{made}");
-    }
-
-    #[test]
-    fn a_volumes_policy_is_compared_too() {
-        let mut policy = VolumePolicy::default();
-        let old = of_volume(&policy);
-        (policy.local_replicas, policy.size_limit) = (2, Some(5));
-        let changes = texts(&changes(&old, &of_volume(&policy)));
-        assert_eq!(changes, ["replicas: 1 > 2", "size: - > 5 bytes"]);
-    }
-}
+mod tests;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{StoreId, VolumeId};
-use flocker_gossip::map::Annotation;
 
 use super::{definitions, upkeep, volume};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::nodes::has_docker;
 use crate::agent::deploy::restore::definitions::volume_owner;
+use crate::agent::state::annotations::BACKUP_RECORD;
 use crate::agent::state::backups::schedule::Job;
 use crate::agent::state::backups::{self, Record, Settings, Subject};
 use crate::api::{ApiError, ErrorCode};
@@ -91,7 +91,7 @@ pub(super) async fn run(
         outcome = Box::pin(work(cx, &settings, (subject, job), &mut record, observer)) => outcome,
     };
     note(cx, &mut record, job, &outcome);
-    super::store(cx, vec![backups::set(settings.record_key(subject), &record)]).await?;
+    super::store(cx, vec![BACKUP_RECORD.set(&settings.record_key(subject), &record)]).await?;
     outcome
 }
 
@@ -156,5 +156,5 @@ pub(crate) async fn remove(
             upkeep::prune(&restic).await?;
         }
     }
-    super::store(cx, vec![Annotation::remove(settings.record_key(subject))]).await
+    super::store(cx, vec![BACKUP_RECORD.remove(&settings.record_key(subject))]).await
 }

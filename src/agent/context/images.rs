@@ -26,13 +26,13 @@ pub(crate) struct Copies<'a> {
     /// The nodes that are to get it.
     pub(crate) missing: Vec<StoreId>,
     /// An architecture that the service's constraints allow, but for which the image does not exist.
-    pub(crate) foreign: Option<&'a str>,
+    pub(crate) foreign: Option<String>,
 }
 
 /// One entry for each container service.
 pub(crate) fn copies<'a>(cx: &Context, view: &'a MapView) -> Vec<Copies<'a>> {
     let members = || view.nodes().map(|node| &node.spec).filter(|node| !node.removed);
-    let mut groups: BTreeMap<&str, Vec<Host>> = BTreeMap::new();
+    let mut groups: BTreeMap<String, Vec<Host>> = BTreeMap::new();
     for node in members().filter(|node| !node.witness).map(|node| node.store) {
         if cx.is_live(node)
             && has_docker(cx, node)
@@ -50,7 +50,7 @@ pub(crate) fn copies<'a>(cx: &Context, view: &'a MapView) -> Vec<Copies<'a>> {
 fn of_service<'a>(
     view: &MapView,
     service: &'a ServiceSpec,
-    groups: &BTreeMap<&'a str, Vec<Host>>,
+    groups: &BTreeMap<String, Vec<Host>>,
     cluster_size: usize,
 ) -> Option<Copies<'a>> {
     let container = service.engine.container()?;
@@ -81,7 +81,7 @@ fn of_service<'a>(
         }
         nodes.retain(|node| node.state != Some(ImageState::Foreign));
         if !is_held && nodes.len() < hosts.len() {
-            copies.foreign = Some(*architecture);
+            copies.foreign = Some(architecture.clone());
             continue;
         }
         copies

@@ -105,7 +105,7 @@ pub(crate) fn host(cx: &Context, view: &MapView, candidate: Candidate) -> Host {
     let mut labels = listed.map(|node| node.spec.labels.clone()).unwrap_or_default();
     if let (Ok(key), Some(value)) = (ARCHITECTURE_LABEL.parse(), images::architecture(view, store))
     {
-        labels.entry(key).or_insert_with(|| value.to_owned());
+        labels.entry(key).or_insert(value);
     }
     Host {
         labels,

@@ -6,6 +6,7 @@ use flocker_base::{Name, ServiceId, WallTime};
 use flocker_gossip::model::{EngineKind, Link};
 
 use super::{Existing, bad};
+use crate::agent::model::Decode as _;
 use crate::api::ApiError;
 use crate::manifest::{Deployment, ServiceDraft};
 
@@ -34,7 +35,7 @@ pub(super) fn ids<'a>(
         let mut new = || ServiceId::new(now, random());
         ids.entry(&draft.name).or_insert_with(|| {
             let mut id = new();
-            if draft.engine.options().member_of().is_some() {
+            if draft.engine.options().ensemble().is_some() {
                 id = with_stable_address(id, &draft.name);
             }
             for _ in 0..ATTEMPTS {

@@ -7,6 +7,7 @@ use flocker_base::{Name, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy};
 
 use super::sets::apart_from;
+use crate::agent::model::Decode as _;
 use crate::agent::placement::allocate::{Allocation, Candidate, allocate_among};
 use crate::agent::placement::eligibility::{
     Host, Needs, Role, combined, eligible, refusals, score,
@@ -103,7 +104,7 @@ impl Placer {
         // Members of a set share a node only for the sake of replicas, which `allocate_among` weighs.
         let has_wishes = !needs.rules.prefer.is_empty()
             || !needs.rules.spread.is_empty()
-            || users.iter().any(|(_, it)| it.engine.options().member_of().is_some());
+            || users.iter().any(|(_, it)| it.engine.options().ensemble().is_some());
         let best = able().map(|it| score(it, &needs)).min().filter(|_| has_wishes);
         let leaders =
             able().filter(|it| best.as_ref().is_none_or(|best| score(it, &needs) == *best));

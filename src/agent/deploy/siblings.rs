@@ -6,6 +6,7 @@ use flocker_base::{Name, StoreId};
 
 use super::Existing;
 use super::placing::{Placer, Users};
+use crate::agent::model::Decode as _;
 use crate::agent::placement::allocate::Allocation;
 use crate::api::ApiError;
 use crate::manifest::{ServiceDraft, VolumeDraft};
@@ -23,7 +24,7 @@ fn family(users: &Users<'_>) -> Option<Family> {
         .map(|(unit, _)| Family::Set((*unit).clone()));
     users
         .iter()
-        .find_map(|(_, draft)| draft.engine.options().member_of())
+        .find_map(|(_, draft)| draft.engine.options().ensemble())
         .map(Family::Ensemble)
         .or(set)
 }

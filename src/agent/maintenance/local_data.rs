@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use flocker_base::{BootTime, ServiceId, StoreId};
-use flocker_gossip::map::Annotation;
 use flocker_gossip::model::RebalanceMode;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
 use crate::agent::service::stateless;
+use crate::agent::state::annotations::{LOCAL_DATA, LOCAL_FILES, START_EMPTY, UNHEALTHY};
 use crate::agent::state::{lifecycle, local_data};
 use crate::engine::Instance;
 use crate::engine::docker::LayerUsage;
@@ -37,7 +37,7 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
         let (cx, instances) = (Arc::clone(&cx), cx.engine.instances().await);
         let looked = spawn_blocking(move || {
             cx.engine.retain_layers(&|service| wanted_layers(&cx, service));
-            publish(&cx, measure(&cx, &instances, &mut measured));
+            publish(&cx, &measure(&cx, &instances, &mut measured));
             measured
         });
         measured = looked.await?;
@@ -51,7 +51,7 @@ pub(crate) async fn refresh(cx: &Arc<Context>) -> Option<BTreeMap<String, String
     let cx = Arc::clone(cx);
     let measuring = spawn_blocking(move || {
         let found = measure(&cx, &instances, &mut Measured::new());
-        publish(&cx, found.clone());
+        publish(&cx, &found);
         found
     });
     measuring.await.ok()
@@ -77,9 +77,8 @@ fn annotations(service: ServiceId, node: StoreId, usage: LayerUsage) -> Vec<(Str
     }
     paths.sort_by_key(|path| !usage.directory.starts_with(path));
     let paths: Vec<_> = paths.iter().map(|path| text(path)).collect();
-    let files =
-        (!paths.is_empty()).then(|| (local_data::files_key(service, node), paths.join("\0")));
-    notable.map(|path| (local_data::key(service, node), path)).into_iter().chain(files).collect()
+    let files = (!paths.is_empty()).then(|| (LOCAL_FILES.path(&(service, node)), paths.join("\0")));
+    notable.map(|path| (LOCAL_DATA.path(&(service, node)), path)).into_iter().chain(files).collect()
 }
 
 /// The keys of the layers that a service may start on here. `None` if it has been removed.
@@ -134,11 +133,9 @@ fn measure(
             None => service.stopped || cx.stateless.wants(service.id),
         };
         if !runs && stays {
-            for key in
-                [local_data::key(service.id, cx.me), local_data::files_key(service.id, cx.me)]
-            {
-                let value = view.annotation(&key).map(String::from_utf8_lossy);
-                found.extend(value.map(|value| (key, value.into_owned())));
+            let key = (service.id, cx.me);
+            for family in [LOCAL_DATA, LOCAL_FILES] {
+                found.extend(family.readable(&view, &key).map(|value| (family.path(&key), value)));
             }
         }
     }
@@ -146,23 +143,20 @@ fn measure(
 }
 
 /// Also removes the annotations of services that no longer exist.
-fn publish(cx: &Context, found: BTreeMap<String, String>) {
+fn publish(cx: &Context, found: &BTreeMap<String, String>) {
     let view = cx.map_view();
-    let mut changes = Vec::new();
-    for prefix in [local_data::PREFIX, local_data::FILES, lifecycle::UNHEALTHY] {
-        for (rest, _) in view.annotations(prefix.to_owned()) {
-            let Some(Ok(id)) = rest.split('/').next().map(str::parse) else { continue };
-            let key = format!("{prefix}{rest}");
-            if view.service(&id).is_none()
-                || ([local_data::key(id, cx.me), local_data::files_key(id, cx.me)].contains(&key)
-                    && !found.contains_key(&key))
-            {
-                changes.push(Annotation::remove(key));
+    let mut changes = local_data::updates(&view, found);
+    let is_gone = |id: &ServiceId| view.service(id).is_none();
+    changes.extend(UNHEALTHY.keys(&view).filter(is_gone).map(|id| UNHEALTHY.remove(&id)));
+    let is_void = |id: &ServiceId| is_gone(id) && START_EMPTY.get(&view, id).is_err();
+    changes.extend(START_EMPTY.keys(&view).filter(is_void).map(|id| START_EMPTY.remove(&id)));
+    for family in [LOCAL_DATA, LOCAL_FILES] {
+        for key @ (service, node) in family.keys(&view) {
+            if is_gone(&service) || (node == cx.me && !found.contains_key(&family.path(&key))) {
+                changes.push(family.remove(&key));
             }
         }
     }
-    let new = found.into_iter().filter(|(key, path)| view.annotation(key) != Some(path.as_bytes()));
-    changes.extend(new.map(|(key, path)| Annotation::set(key, path.into_bytes())));
     if !changes.is_empty()
         && let Err(error) = cx.map.edit_annotated(&[], &changes)
     {
@@ -181,9 +175,10 @@ mod tests {
         let cluster = TestCluster::with_containers(1).await;
         cluster.up("services: {app: {image: app, volumes: [/data]}}").await;
         let (node, instance) = cluster.running("app").await;
-        let found = [(local_data::key(instance.service, node.cx.me), "/srv/up\nloads".to_owned())];
+        let found =
+            [(LOCAL_DATA.path(&(instance.service, node.cx.me)), "/srv/up\nloads".to_owned())];
         for (found, count) in [(found.into(), 1), (BTreeMap::new(), 0)] {
-            publish(&node.cx, found);
+            publish(&node.cx, &found);
             assert_eq!(
                 measure(&node.cx, &[], &mut Measured::new()).len(),
                 count,
@@ -210,7 +205,7 @@ mod tests {
             usage.database.clone_from(&database);
             publish(
                 &node.cx,
-                annotations(instance.service, node.cx.me, usage).into_iter().collect(),
+                &annotations(instance.service, node.cx.me, usage).into_iter().collect(),
             );
             let view = node.cx.map_view();
             assert_eq!(local_data::all(&view).count(), database.iter().count());

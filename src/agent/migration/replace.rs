@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flocker_base::Name;
-use flocker_gossip::map::{Annotation, MapView};
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 
 use super::{promote, start};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::context::{Context, error, lookup, placement};
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::{AddedRequest, Reply};
+use crate::agent::state::annotations::START_EMPTY;
 use crate::agent::state::{ensembles, groups};
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted, ReplaceRequest};
 
@@ -32,7 +34,7 @@ pub(crate) async fn run(
     let (view, service) = (cx.map_view(), lookup::find_service(cx, &request.service)?);
     let (name, usage) = (&service.name, |text: String| ApiError::new(ErrorCode::Usage, text));
     let volume =
-        view.volume(&start::mounted(&service)?).filter(|_| service.options().member_of().is_some());
+        view.volume(&start::mounted(&service)?).filter(|_| service.options().ensemble().is_some());
     let volume =
         volume.ok_or_else(|| usage(format!("{name} is not a member of a database cluster")))?;
     if let Some((part, other)) = shared_part(&view, &service).filter(|_| request.empty) {
@@ -74,11 +76,10 @@ pub(crate) async fn run(
         };
     }
     // Recorded first, so that it does not start on the snapshot after a crash either.
-    let key = ensembles::emptying_key(&service);
     let record = if request.empty {
-        Annotation::set(key.clone(), cx.me.as_bytes().to_vec())
+        START_EMPTY.set(&service.id, cx.me.as_bytes())
     } else {
-        Annotation::remove(key.clone())
+        START_EMPTY.remove(&service.id)
     };
     cx.map.edit_annotated(&[], &[record]).map_err(|it| error::of_map(&it))?;
     // Voters that were removed never return, so their quorum is not waited for.
@@ -88,7 +89,9 @@ pub(crate) async fn run(
     let promoted =
         promote::here(cx, PromoteRequest { volume: volume.name.clone(), node: None, gone }).await;
     if promoted.is_err() {
-        cx.map.edit_annotated(&[], &[Annotation::remove(key)]).map_err(|it| error::of_map(&it))?;
+        cx.map
+            .edit_annotated(&[], &[START_EMPTY.remove(&service.id)])
+            .map_err(|it| error::of_map(&it))?;
     }
     promoted
 }

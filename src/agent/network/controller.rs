@@ -16,10 +16,11 @@ use super::peers::Reporters;
 use super::probes;
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::Capability;
+use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::Networks;
 use crate::agent::state::instance::{Condition, Health};
 use crate::agent::state::lifecycle::{Phase, one_off};
-use crate::agent::state::network::{self, Stage};
+use crate::agent::state::network::Stage;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The interval of checks that no event announces.
@@ -114,7 +115,7 @@ fn list_services(cx: &Context) -> BTreeMap<ServiceId, Service> {
         // The clients of a member that is down must turn to another at once.
         service.is_expected = view.service(id).is_none_or(|it| {
             !it.stopped
-                && it.options().member_of().is_none()
+                && it.options().ensemble().is_none()
                 && !matches!(cx.phase(it), Phase::Exited(_))
         });
     }
@@ -157,7 +158,7 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
         services.extend(entry);
     }
     let before = cx.network.directory.borrow().clone();
-    let next = before.next(network::range(&cx.map_view()), services, endpoints);
+    let next = before.next(cx.network.range(), services, endpoints);
     if next != *before {
         for own in &mut cx.network.local().containers {
             own.endpoint.number = next.endpoint(own.endpoint.address).map_or(0, |it| it.number);
@@ -228,7 +229,7 @@ async fn sweep(cx: &Context) {
                 Some(own) => {
                     let is_taken =
                         directory.endpoint(own.endpoint.address).is_some_and(|it| it.node != cx.me);
-                    !network::range(&view).contains(own.endpoint.address)
+                    !cx.network.range().contains(own.endpoint.address)
                         || (own.is_stateless() && is_taken)
                 }
             };

@@ -10,6 +10,7 @@ use flocker_proxy::Place;
 use tokio::task::JoinSet;
 
 use crate::agent::context::Context;
+use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::Networks;
 use crate::task::SpawnBoxed as _;
 
@@ -31,6 +32,10 @@ pub(super) async fn run(cx: Arc<Context>) -> anyhow::Result<()> {
         let members: Vec<_> =
             primaries.iter().flat_map(|it| &it.members).map(|(id, _)| *id).collect();
         testers.retain(|id, _| members.contains(id));
+        // A container can lose its test while it runs.
+        for own in &mut cx.network.local().containers {
+            own.endpoint.state.is_primary &= members.contains(&own.endpoint.service);
+        }
         for id in members {
             let tester = testers.entry(id).or_default();
             if tester.is_empty() {
@@ -66,8 +71,7 @@ fn place_of(cx: &Context, member: ServiceId) -> Option<Place> {
 async fn test(cx: Arc<Context>, member: ServiceId) {
     loop {
         let running = locked(&cx.instances).iter().find(|it| it.service == member).cloned();
-        let primary =
-            cx.map_view().service(&member).and_then(|it| it.options().behaviour().primary);
+        let primary = cx.map_view().service(&member).and_then(|it| it.options().policy().primary);
         if let Some((instance, primary)) = running.zip(primary) {
             let passes = match cx.holds(instance.volume) {
                 Some(_) => cx.engine.passes(member, &primary.test, TEST_TIMEOUT).await,

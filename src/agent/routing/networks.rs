@@ -12,6 +12,7 @@ use flocker_network::{Details, Service, docker_api};
 use flocker_proxy::Publisher;
 
 use super::primaries::Primary;
+use crate::agent::model::Decode as _;
 
 /// The containers of projects, ordered by project and name.
 pub(crate) struct Networks<'a>(Vec<Member<'a>>);
@@ -78,16 +79,17 @@ impl<'a> Networks<'a> {
         let viewed: HashSet<_> = viewers.flat_map(|it| it.endpoints.networks.keys()).collect();
         let entry = |service: &ServiceSpec| {
             let (mut entry, options) = (Service::default(), service.options());
-            let (container, behaviour) = (service.engine.container(), options.behaviour());
+            let container = service.engine.container();
             entry.name = service.name.to_string();
             entry.replicas = if options.global { 2 } else { service.instances };
             entry.has_volume = service.volume.is_some();
             // Only the proxy can tell when a sandbox that is to stop has answered its requests.
             let is_proxied = entry.has_volume || container.is_some_and(ContainerSpec::is_sandboxed);
             entry.is_direct =
-                behaviour.direct.unwrap_or(!is_proxied || options.member_of().is_some());
+                options.policy().direct.unwrap_or(!is_proxied || options.ensemble().is_some());
             entry.is_unattached = !container.is_some_and(ContainerSpec::has_cluster_address);
-            (entry.fixed, entry.links) = (behaviour.addresses, options.peers.clone());
+            entry.fixed = options.setup().addresses;
+            entry.links.clone_from(&options.peers);
             if let Some(own) = self.member(service.id) {
                 self.add_names(&mut entry, own);
             }
@@ -119,7 +121,7 @@ impl<'a> Networks<'a> {
     pub(crate) fn primaries(&self) -> Vec<Primary> {
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for Member { project, service, .. } in &self.0 {
-            if let Some(primary) = service.options().behaviour().primary {
+            if let Some(primary) = service.options().policy().primary {
                 all.entry((project, primary.name)).or_default().push((service.id, primary.follow));
             }
         }
@@ -171,7 +173,7 @@ impl<'a> Networks<'a> {
         let mut all = HashMap::new();
         for Member { service, endpoints, .. } in &self.0 {
             let main = service.engine.container().and_then(|container| container.port);
-            let is_plain = service.options().behaviour().plain;
+            let is_plain = service.options().setup().plain;
             if crate::manifest::route::is_publisher(endpoints, main, is_plain, http) {
                 let kind = if is_plain { Publisher::Direct } else { Publisher::Proxied };
                 let primary = primaries.iter().find(|primary| primary.is_followed_by(service.id));

@@ -9,6 +9,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::updates;
 use crate::agent::context::Context;
+use crate::agent::model::Decode as _;
 use crate::agent::state::instance::{Command, Event, Hold, Life, Terms, Unready, limits};
 use crate::agent::state::{self, lifecycle};
 use crate::engine::{CheckState, EngineError, Instance};
@@ -113,7 +114,7 @@ fn terms(cx: &Context, service: &ServiceSpec, instance: &Instance, life: Life) -
             .is_some_and(|revision| pending.is_some() || revision == lifecycle::revision(service))
     };
     let is_settled = life.condition.is_healthy() && pending.is_none();
-    let is_member = !is_settled && service.options().member_of().is_some();
+    let is_member = !is_settled && service.options().ensemble().is_some();
     Terms {
         limits: lifecycle::limits_of(service, instance.one_of.is_none()),
         hold: match service.health_path {

@@ -22,6 +22,7 @@ use crate::agent::context::lookup::remote_master;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::deploy::project::unit;
 use crate::agent::rpc::Request;
+use crate::agent::state::annotations::UNHEALTHY;
 use crate::agent::state::lifecycle::{self, Run};
 use crate::agent::state::updates;
 use crate::engine::Exit;
@@ -119,8 +120,7 @@ async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
             && condition.is_unhealthy()
             && !lifecycle::is_unhealthy(&view, spec)
         {
-            let key = format!("{}{id}", lifecycle::UNHEALTHY);
-            unhealthy.insert(id, Annotation::set(key, revision.to_le_bytes().to_vec()));
+            unhealthy.insert(id, UNHEALTHY.set(&id, &revision.to_le_bytes()));
         }
     }
     (news.into_values().collect(), unhealthy.into_values().collect())

@@ -63,7 +63,7 @@ pub(super) fn store(cx: &Context, mut changes: Vec<Annotation>) -> Result<(), Ap
     let view = cx.map_view();
     let stale =
         snapshot_names::all_given(&view).filter(|(volume, ..)| view.is_volume_deleted(volume));
-    changes.extend(stale.map(|(volume, name, _)| snapshot_names::remove(volume, name)));
+    changes.extend(stale.map(|(volume, name, _)| snapshot_names::remove(volume, &name)));
     cx.map.edit_annotated(&[], &changes).map_err(|error| of_map(&error))?;
     keep_snapshots(cx, &cx.map_view());
     Ok(())

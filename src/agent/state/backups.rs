@@ -5,20 +5,18 @@ use std::path::{Path, PathBuf};
 use flocker_base::{Name, VolumeId, WallTime};
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::VolumeSpec;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 pub(crate) mod report;
 pub(crate) mod schedule;
 
-use crate::restic::Location;
+use crate::agent::state::annotations::{
+    BACKUP_POLICY, BACKUP_RECORD, BACKUP_RESTORE, BACKUP_SETTINGS,
+};
+use crate::restic::{Keep, Location};
 use crate::transfer::backup::Policy;
 
-pub(crate) const SETTINGS: &str = "backup/settings";
-/// A generated key, sealed, until the user has seen it.
-pub(crate) const UNSHOWN_KEY: &str = "backup/unshown-key";
-const RECORDS: &str = "backup/record/";
 /// The repository of the cluster's definitions.
 pub(crate) const CLUSTER: &str = "cluster";
 
@@ -113,38 +111,28 @@ impl Attempts {
     }
 }
 
-pub(crate) fn read<T: DeserializeOwned>(view: &MapView, key: &str) -> Option<T> {
-    serde_json::from_slice(view.annotation(key)?).ok()
-}
-
-pub(crate) fn set(key: impl Into<String>, value: &impl Serialize) -> Annotation {
-    Annotation::set(key.into(), serde_json::to_vec(value).expect("its maps have text keys"))
-}
-
 pub(crate) fn settings(view: &MapView) -> Option<Settings> {
-    read(view, SETTINGS)
+    BACKUP_SETTINGS.readable(view, &())
 }
 
 impl Settings {
     /// Each location has its own results.
-    fn prefix(&self) -> String {
-        format!(
-            "{RECORDS}{:.16}/",
-            blake3::hash(self.location.to_string().as_bytes()).to_hex().as_str()
-        )
+    fn location_key(&self) -> String {
+        blake3::hash(self.location.to_string().as_bytes()).to_hex()[..16].to_owned()
     }
 
-    pub(crate) fn record_key(&self, subject: Subject) -> String {
-        self.prefix() + &subject.map_or_else(|| CLUSTER.to_owned(), |volume| volume.to_string())
+    pub(crate) fn record_key(&self, subject: Subject) -> (String, String) {
+        (self.location_key(), subject.map_or_else(|| CLUSTER.to_owned(), |id| id.to_string()))
     }
 
     pub(crate) fn record(&self, view: &MapView, subject: Subject) -> Record {
-        read(view, &self.record_key(subject)).unwrap_or_default()
+        BACKUP_RECORD.readable(view, &self.record_key(subject)).unwrap_or_default()
     }
 
     /// The volumes that have a record, including removed ones.
     pub(crate) fn recorded(&self, view: &MapView) -> Vec<VolumeId> {
-        view.annotations(self.prefix()).filter_map(|(volume, _)| volume.parse().ok()).collect()
+        let records = BACKUP_RECORD.under(view, &self.location_key());
+        records.filter_map(|(volume, _)| volume.parse().ok()).collect()
     }
 
     /// The policy in effect. It is `off` only for a volume that has opted out.
@@ -153,31 +141,22 @@ impl Settings {
     }
 }
 
-pub(crate) fn policy_key(volume: VolumeId) -> String {
-    format!("backup/policy/{volume}")
-}
-
 pub(crate) fn own_policy(view: &MapView, volume: VolumeId) -> Policy {
-    read(view, &policy_key(volume)).unwrap_or_default()
-}
-
-/// A volume that a restore creates, or changes together with other things, has this annotation until that restore ends: null at first,
-/// and the id of the backup once that is in the volume.
-pub(crate) fn restore_key(volume: VolumeId) -> String {
-    format!("backup/restore/{volume}")
+    let keep_all = Policy { keep: Some(Keep::ALL), ..Policy::default() };
+    BACKUP_POLICY.get(view, &volume).map_or(keep_all, Option::unwrap_or_default)
 }
 
 pub(crate) fn begin_restore(volume: VolumeId) -> Annotation {
-    set(restore_key(volume), &None::<String>)
+    BACKUP_RESTORE.set(&volume, &None)
 }
 
 pub(crate) fn end_restore(volume: VolumeId) -> Annotation {
-    Annotation::remove(restore_key(volume))
+    BACKUP_RESTORE.remove(&volume)
 }
 
 /// Whether a volume waits for a restore. It then starts no service, and is not backed up.
 pub(crate) fn awaits_restore(view: &MapView, volume: VolumeId) -> bool {
-    read::<Option<String>>(view, &restore_key(volume)) == Some(None)
+    matches!(BACKUP_RESTORE.get(view, &volume), Ok(Some(None)) | Err(_))
 }
 
 /// The volumes that can be backed up.

@@ -6,14 +6,16 @@ use flocker_gossip::model::ServiceSpec;
 
 use super::lifecycle::{self, Phase, named};
 use crate::agent::deploy::project::unit;
+use crate::agent::model::Decode as _;
+use crate::agent::state::annotations::HANDOVER;
 
 pub(crate) fn has_siblings(service: &ServiceSpec) -> bool {
-    service.member.is_some() || service.options().member_of().is_some()
+    service.member.is_some() || service.options().ensemble().is_some()
 }
 
 /// All members of a service's ensemble, or else of its set. The service is among them.
 pub(crate) fn siblings<'a>(view: &'a MapView, service: &ServiceSpec) -> Vec<&'a ServiceSpec> {
-    let name = service.options().member_of();
+    let name = service.options().ensemble();
     let has_it = |project: &&flocker_gossip::model::ProjectSpec| {
         project.services.values().any(|it| it == unit(service))
     };
@@ -22,7 +24,7 @@ pub(crate) fn siblings<'a>(view: &'a MapView, service: &ServiceSpec) -> Vec<&'a 
         return service.member.as_ref().map(|it| named(view, &it.set)).unwrap_or_default();
     };
     let all = project.services.values().flat_map(|it| named(view, it));
-    all.filter(|it| it.options().member_of() == name)
+    all.filter(|it| it.options().ensemble() == name)
         .filter(|it| it.id == service.id || !was_setup(view, it))
         .collect()
 }
@@ -36,17 +38,7 @@ pub(crate) fn was_setup(view: &MapView, service: &ServiceSpec) -> bool {
 
 /// The member of an ensemble that uses this volume.
 pub(crate) fn member_with(view: &MapView, volume: VolumeId) -> Option<&ServiceSpec> {
-    view.services_with(volume).map(|it| &it.spec).find(|it| it.options().member_of().is_some())
-}
-
-/// The annotation that names the node on which a replaced member must start without data.
-pub(crate) fn emptying_key(service: &ServiceSpec) -> String {
-    format!("start-empty/{}", service.id)
-}
-
-/// Each source has its own key, so that the order of two handovers does not depend on clocks.
-fn handover_key(volume: VolumeId, source: StoreId) -> String {
-    format!("handover/{volume}/{source}")
+    view.services_with(volume).map(|it| &it.spec).find(|it| it.options().ensemble().is_some())
 }
 
 /// Stored before a member's lease is released. From then on only the target may run it, whoever restarts.
@@ -55,18 +47,14 @@ pub(crate) fn record_handover(
     (source, epoch): (StoreId, Epoch),
     target: StoreId,
 ) -> Annotation {
-    Annotation::set(
-        handover_key(volume, source),
-        postcard::to_stdvec(&(epoch, target)).unwrap_or_default(),
-    )
+    HANDOVER.set(&(volume, source), &(epoch, target))
 }
 
 /// The epoch under which a member's volume was last handed over, and the target, until a later master is announced.
 pub(crate) fn handover(view: &MapView, volume: VolumeId) -> Option<(Epoch, StoreId)> {
     member_with(view, volume)?;
     let placement = view.placement(&volume)?;
-    let records =
-        placement.replicas.iter().filter_map(|it| view.annotation(&handover_key(volume, *it)));
-    let newest = records.filter_map(|it| postcard::from_bytes::<(Epoch, StoreId)>(it).ok()).max();
+    let sources = placement.replicas.iter();
+    let newest = sources.filter_map(|node| HANDOVER.readable(view, &(volume, *node))).max();
     newest.filter(|(epoch, _)| *epoch >= placement.epoch)
 }

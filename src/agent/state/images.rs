@@ -7,15 +7,16 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
 
 use flocker_base::StoreId;
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::{ContainerSpec, NodeMatch, ServiceSpec};
 
 use crate::agent::placement::images::{ImageState, exclusion};
+use crate::agent::state::annotations::{ARCHITECTURE, IMAGE};
 
-const ARCHITECTURE: &str = "architecture/";
-const IMAGE: &str = "image/";
 const STATES: [(&str, ImageState); 4] = [
     ("held", ImageState::Held),
     ("fetching", ImageState::Fetching),
@@ -23,9 +24,32 @@ const STATES: [(&str, ImageState); 4] = [
     ("foreign", ImageState::Foreign),
 ];
 
+/// What a node says of one image.
+pub(crate) struct ImageReport {
+    pub(super) state: ImageState,
+    pub(super) image: String,
+}
+
+impl fmt::Display for ImageReport {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let known = STATES.iter().find(|(_, state)| *state == self.state);
+        write!(formatter, "{} {}", known.map_or("unknown", |(word, _)| word), self.image)
+    }
+}
+
+impl FromStr for ImageReport {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (word, image) = text.split_once(' ').ok_or(())?;
+        let (_, state) = STATES.into_iter().find(|(known, _)| *known == word).ok_or(())?;
+        Ok(Self { state, image: image.to_owned() })
+    }
+}
+
 /// What a node's Docker runs, as images name it.
-pub(crate) fn architecture(view: &MapView, node: StoreId) -> Option<&str> {
-    str::from_utf8(view.annotation(&format!("{ARCHITECTURE}{node}"))?).ok()
+pub(crate) fn architecture(view: &MapView, node: StoreId) -> Option<String> {
+    ARCHITECTURE.readable(view, &node)
 }
 
 fn is_member(view: &MapView, node: StoreId) -> bool {
@@ -37,11 +61,9 @@ pub(crate) fn states(view: &MapView, service: &ServiceSpec) -> BTreeMap<StoreId,
     let Some(current) = service.engine.container().map(ContainerSpec::pinned_image) else {
         return BTreeMap::new();
     };
-    let all = view.annotations(format!("{IMAGE}{}/", service.id)).filter_map(|(node, value)| {
-        let (word, image) = str::from_utf8(value).ok()?.split_once(' ')?;
-        let (_, state) = STATES.iter().find(|(known, _)| *known == word)?;
-        let node = node.parse().ok()?;
-        (image == current && is_member(view, node)).then_some((node, *state))
+    let all = IMAGE.under(view, &service.id).filter_map(|(node, report)| {
+        let ImageReport { state, image } = report?;
+        (image == current && is_member(view, node)).then_some((node, state))
     });
     all.collect()
 }
@@ -50,7 +72,7 @@ pub(crate) fn states(view: &MapView, service: &ServiceSpec) -> BTreeMap<StoreId,
 /// are none while no node can run it, so that its failure is reported.
 pub(crate) fn exclusions(view: &MapView, service: &ServiceSpec) -> Vec<NodeMatch> {
     let states = states(view, service);
-    let with = |wanted: ImageState| -> BTreeSet<&str> {
+    let with = |wanted: ImageState| -> BTreeSet<String> {
         let nodes = states.iter().filter(|(_, state)| **state == wanted);
         nodes.filter_map(|(node, _)| architecture(view, *node)).collect()
     };
@@ -59,7 +81,8 @@ pub(crate) fn exclusions(view: &MapView, service: &ServiceSpec) -> Vec<NodeMatch
         return Vec::new();
     }
     let held = with(ImageState::Held);
-    foreign.difference(&held).filter(|_| !held.is_empty()).copied().filter_map(exclusion).collect()
+    let missing = foreign.difference(&held).filter(|_| !held.is_empty());
+    missing.map(String::as_str).filter_map(exclusion).collect()
 }
 
 /// The edits that bring a node's annotations up to date, and remove those of deleted services. An image
@@ -72,17 +95,11 @@ pub(crate) fn changes(
 ) -> Vec<Annotation> {
     let images = view.services().filter_map(|service| {
         let image = service.spec.engine.container()?.pinned_image();
-        let (word, _) = STATES.iter().find(|(_, state)| Some(state) == own.get(&image))?;
-        Some((format!("{IMAGE}{}/{me}", service.spec.id), format!("{word} {image}")))
+        IMAGE.update(view, &(service.spec.id, me), &ImageReport { state: *own.get(&image)?, image })
     });
-    let current = images.chain([(format!("{ARCHITECTURE}{me}"), architecture.to_owned())]);
-    let changed = current.filter(|(key, value)| view.annotation(key) != Some(value.as_bytes()));
-    let obsolete = view.annotations(IMAGE.to_owned()).filter_map(|(key, _)| {
-        let (service, node) = key.split_once('/')?;
-        let node: StoreId = node.parse().ok()?;
-        let is_gone = (node == me || !is_member(view, node))
-            && view.service(&service.parse().ok()?).is_none();
-        is_gone.then(|| Annotation::remove(format!("{IMAGE}{key}")))
+    let obsolete = IMAGE.keys(view).filter(|(service, node)| {
+        (*node == me || !is_member(view, *node)) && view.service(service).is_none()
     });
-    changed.map(|(key, value)| Annotation::set(key, value.into_bytes())).chain(obsolete).collect()
+    let architecture = ARCHITECTURE.update(view, &me, &architecture.to_owned());
+    images.chain(architecture).chain(obsolete.map(|key| IMAGE.remove(&key))).collect()
 }

@@ -20,12 +20,11 @@ pub(crate) mod schedule;
 
 use super::instance::limits;
 use super::readiness::{self, add_fields};
+use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::number_of;
 use crate::agent::routing::networks::Networks;
+use crate::agent::state::annotations::UNHEALTHY;
 use crate::engine::docker::label;
-
-/// Under this prefix and a service's id, an annotation has the revision whose check failed at its start.
-pub(crate) const UNHEALTHY: &str = "unhealthy/";
 
 /// Where a service stands in its lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +61,7 @@ pub(crate) fn progress(view: &MapView, service: ServiceId) -> Cow<'_, ServicePro
 }
 
 pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
-    if service.options().is_dormant() {
+    if service.options().is_one_off_only() {
         return Phase::Exited(0);
     }
     let depends_on = &service.options().depends_on;
@@ -74,10 +73,10 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
     // Turns order the updates of members. If a sick one waited for a sibling, each would wait for the other.
     let takes_turns_with = |other: &Dependency| {
         own.fallback.as_ref().is_some_and(|(of, _)| *of == revision)
-            && service.options().member_of().is_some_and(|name| {
+            && service.options().ensemble().is_some_and(|name| {
                 named(view, &other.service)
                     .iter()
-                    .any(|it| it.options().member_of().as_ref() == Some(&name))
+                    .any(|it| it.options().ensemble().as_ref() == Some(&name))
             })
     };
     match own.exited {
@@ -96,9 +95,7 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
         _ => depends_on
             .iter()
             .filter(|it| !takes_turns_with(it))
-            .find(|it| {
-                !is_met(view, it, service.options().behaviour().optional.contains(&it.service))
-            })
+            .find(|it| !is_met(view, it, service.options().setup().optional.contains(&it.service)))
             .cloned()
             .map_or(Phase::Active, Phase::Waiting),
     }
@@ -160,8 +157,7 @@ pub(crate) fn named<'a>(view: &'a MapView, name: &Name) -> Vec<&'a ServiceSpec> 
 
 /// Whether the service's current revision used up its health check's retries before it was healthy.
 pub(crate) fn is_unhealthy(view: &MapView, service: &ServiceSpec) -> bool {
-    view.annotation(&format!("{UNHEALTHY}{}", service.id))
-        == Some(&revision(service).to_le_bytes()[..])
+    UNHEALTHY.readable(view, &service.id) == Some(revision(service).to_le_bytes())
 }
 
 /// An optional dependency is waited for only until it has failed.
@@ -189,7 +185,7 @@ fn is_met(view: &MapView, dependency: &Dependency, is_optional: bool) -> bool {
 pub(crate) fn may_be_worker(service: &ServiceSpec) -> bool {
     service.health_path.is_none()
         && service.engine.container().is_some_and(|container| {
-            container.port.is_none_or(|port| port != 0 && container.options.behaviour().plain)
+            container.port.is_none_or(|port| port != 0 && container.options.setup().plain)
         })
 }
 
@@ -238,7 +234,7 @@ pub(crate) fn listen_within(view: &MapView, service: &ServiceSpec) -> Option<u32
 /// Containers with the same key are one container to Docker Compose: a restart does not change it.
 pub(crate) fn layer_key(view: &MapView, service: &ServiceSpec) -> String {
     // Any other restart begins beside the old container, whose files must not come back later.
-    let is_in_place = service.volume.is_some() || service.options().behaviour().plain;
+    let is_in_place = service.volume.is_some() || service.options().setup().plain;
     let restarts = if is_in_place { 0 } else { service.restarts };
     let definition = revision(&ServiceSpec { restarts, ..service.clone() });
     format!("{definition:016x}{:016x}", readiness::revision(view, service))

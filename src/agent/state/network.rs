@@ -25,20 +25,13 @@ use tokio::sync::{Notify, watch};
 use super::lifecycle::one_off::is_one_off;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::routing::primaries::Primary;
+use crate::agent::state::annotations::NETWORK_RANGE;
 use crate::engine::docker::attachment::{ContainerNetwork, Joined, READY_EXTENSION, Reservation};
 use crate::engine::{Instance, Launch, OneOf, ProcessGroup, cgroup};
 
-/// The annotation with the cluster's range, if that is not the default.
-pub(crate) const RANGE_KEY: &str = "network/range";
 const DIRECTORY_FILE: &str = "directory.json";
 const CONTAINERS_FILE: &str = "containers.json";
 const QUIET_POLL: Duration = Duration::from_millis(50);
-
-pub(crate) fn range(view: &MapView) -> Range {
-    view.annotation(RANGE_KEY)
-        .and_then(|it| str::from_utf8(it).ok()?.parse().ok())
-        .unwrap_or_default()
-}
 
 /// What a node tells its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -246,9 +239,15 @@ impl NetworkState {
         }
     }
 
+    /// The cluster's range. An unreadable one must not renumber the containers.
+    pub(crate) fn range(&self) -> Range {
+        let stored = NETWORK_RANGE.get(&self.map.view(), &());
+        stored.map_or_else(|_| self.directory.borrow().range, Option::unwrap_or_default)
+    }
+
     /// What is wrong with the network on this node.
     pub(crate) fn problem(&self) -> Option<String> {
-        let (range, is_used) = (range(&self.map.view()), self.router.borrow().is_some());
+        let (range, is_used) = (self.range(), self.router.borrow().is_some());
         self.installed.borrow().1.clone().or_else(|| {
             let (network, bits) = is_used.then(kernel::node_routes)?.into_iter().find(|it| range.overlaps(*it))?;
             Some(format!("their range {range} overlaps the node's route to {network}/{bits}; choose another with 'flocker network range'"))
@@ -259,8 +258,9 @@ impl NetworkState {
         let others = view.nodes().filter(|it| it.store != self.me);
         let (rank, nodes) =
             others.fold((0, 1), |(rank, all), it| (rank + u32::from(it.store < self.me), all + 1));
+        let range = self.range();
         let directory = self.directory.borrow();
-        range(view).instance_addresses(service, rank, nodes).find(|address| {
+        range.instance_addresses(service, rank, nodes).find(|address| {
             directory.owner(*address).is_none_or(|(owner, _)| owner == service)
                 && directory.endpoint(*address).is_none_or(|it| it.node == self.me)
                 && local.containers.iter().all(|it| it.endpoint.address != *address)
@@ -273,7 +273,7 @@ impl ContainerNetwork for NetworkState {
     fn reserve(&self, launch: &Launch, shim: ProcessGroup) -> Result<Reservation, String> {
         self.prune();
         let (router, view) = (self.open_router()?, self.map.view());
-        let (mut local, range) = (self.local(), range(&view));
+        let (mut local, range) = (self.local(), self.range());
         let one_off =
             is_one_off(launch.service).then_some(OneOf { service: launch.service, definition: 0 });
         let (service, definition, address) = match launch.one_of.or(one_off) {

@@ -12,6 +12,7 @@ use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::model::ServiceSpec;
 
 use super::instance::{Condition, Health};
+use crate::agent::model;
 use crate::agent::placement::instances::number_of;
 use crate::engine::{Instance, WantedAs};
 
@@ -26,9 +27,10 @@ pub(crate) fn spec_hash(view: &MapView, service: &ServiceSpec) -> WantedAs {
     WantedAs { definition, secrets, version: VERSION.to_owned() }
 }
 
-/// Adds what a service is to be, but for these of its fields.
+/// Hashes a service's definition, except for these fields and for changes of its policy.
 pub(crate) fn add_fields(hasher: &mut blake3::Hasher, service: &ServiceSpec, but: &[u16]) {
-    for (field, bytes) in service.fields().into_iter().filter(|(field, _)| !but.contains(field)) {
+    let fields = model::hashed(service).fields();
+    for (field, bytes) in fields.into_iter().filter(|(field, _)| !but.contains(field)) {
         hasher.update(&field.to_le_bytes()).update(&bytes.len().to_le_bytes()).update(&bytes);
     }
 }

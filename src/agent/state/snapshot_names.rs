@@ -7,33 +7,24 @@ use flocker_gossip::map::{Annotation, MapView};
 use flocker_replicate::Guid;
 
 use super::updates;
-
-const PREFIX: &str = "snapshot/";
-
-fn key(volume: VolumeId, name: &str) -> String {
-    format!("{PREFIX}{volume}/{name}")
-}
+use crate::agent::state::annotations::SNAPSHOT;
 
 pub(crate) fn set(volume: VolumeId, name: &str, snapshot: Guid) -> Annotation {
-    Annotation::set(key(volume, name), snapshot.to_vec())
+    SNAPSHOT.set(&(volume, name.to_owned()), &snapshot)
 }
 
 pub(crate) fn remove(volume: VolumeId, name: &str) -> Annotation {
-    Annotation::remove(key(volume, name))
+    SNAPSHOT.remove(&(volume, name.to_owned()))
 }
 
 /// The names that users gave to the snapshots of any volume.
-pub(crate) fn all_given(view: &MapView) -> impl Iterator<Item = (VolumeId, &str, Guid)> {
-    view.annotations(PREFIX.to_owned()).filter_map(|(key, snapshot)| {
-        let (volume, name) = key.split_once('/')?;
-        Some((volume.parse().ok()?, name, snapshot.try_into().ok()?))
-    })
+pub(crate) fn all_given(view: &MapView) -> impl Iterator<Item = (VolumeId, String, Guid)> {
+    SNAPSHOT.all(view).map(|((volume, name), snapshot)| (volume, name, snapshot))
 }
 
 /// The names that users gave to the snapshots of one volume.
 pub(crate) fn given(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
-    let own = view.annotations(key(volume, ""));
-    own.filter_map(|(name, snapshot)| Some((name.to_owned(), snapshot.try_into().ok()?))).collect()
+    SNAPSHOT.under(view, &volume).filter_map(|(name, snapshot)| Some((name, snapshot?))).collect()
 }
 
 /// All names of a volume's snapshots.

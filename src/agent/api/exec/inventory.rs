@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::session;
 use crate::agent::context::Context;
+use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::Networks;
 use crate::agent::state::lifecycle::{self, one_off, schedule};
 use crate::engine::{CheckState, Instance};
@@ -54,16 +55,16 @@ fn definitions(cx: &Context, services: &[Name]) -> BTreeMap<Name, Definition> {
         let published = networks.published().filter(|(_, of, _)| of.id == spec.id);
         let published = published.map(|(.., port)| format!("{port}->{}", port.target_text()));
         let routes = view.routes().filter(|route| route.spec.service == spec.id);
-        let (options, ensemble) = (spec.options(), spec.options().member_of());
+        let (options, ensemble) = (spec.options(), spec.options().ensemble());
         let needed = options.depends_on.iter().flat_map(|it| lifecycle::named(&view, &it.service));
         let needed =
-            needed.filter(|other| ensemble.is_none() || other.options().member_of() != ensemble);
+            needed.filter(|other| ensemble.is_none() || other.options().ensemble() != ensemble);
         Definition {
             image: spec.engine.container().map(|container| container.image.clone()),
             ports: published.chain(routes.map(|route| route.spec.key.to_string())).collect(),
             depends_on: needed.map(|other| other.name.clone()).collect(),
             stopped: spec.stopped,
-            on_demand: options.behaviour().on_demand,
+            on_demand: options.setup().on_demand,
             job: schedule::job(&view, spec, cx.clock.wall()),
         }
     };

@@ -1,7 +1,7 @@
 //! Sends the notifications that are this node's turn. Each receiver has its own task, so one that hangs
 //! delays nothing else. Without receivers, no status is collected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -12,12 +12,14 @@ use flocker_gossip::map::Annotation;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
+use super::alert::Alert;
 use super::message::Message;
-use super::tracker::{Told, Tracker};
-use super::{Failure, Receiver, deliver, read, receivers, set};
+use super::tracker::Tracker;
+use super::{Failure, Receiver, deliver, receivers};
 use crate::agent::api::diagnosis::{Diagnosis, diagnose};
-use crate::agent::api::status::causes::Fault;
 use crate::agent::context::Context;
+use crate::agent::finding::Kind;
+use crate::agent::state::annotations::{NOTIFY_FAILURE, NOTIFY_RECEIVER, NOTIFY_TOLD};
 use crate::api::ReceiverKind;
 use crate::supervisor::Supervisor;
 use crate::task::{SpawnBoxed as _, spawn_blocking};
@@ -42,6 +44,8 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
 
 async fn run(cx: Arc<Context>) -> Result<()> {
     let mut senders: BTreeMap<Name, (Receiver, Arc<Mutex<Sender>>)> = BTreeMap::new();
+    // The receivers for which it has been another node's turn since their last step.
+    let mut paused: BTreeSet<Name> = BTreeSet::new();
     let mut tasks = JoinSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -49,18 +53,26 @@ async fn run(cx: Arc<Context>) -> Result<()> {
             ended?;
         }
         let mut own = receivers(&cx.map_view());
+        senders.retain(|_, (receiver, _)| own.contains(receiver));
+        paused.retain(|name| senders.contains_key(name));
         let is_leaving = cx.removed.is_set() || cx.shutting_down.load(Relaxed);
         own.retain(|receiver| !is_leaving && receiver.sender(&cx) == cx.name_of(cx.me));
-        senders.retain(|_, (receiver, _)| own.contains(receiver));
+        let others = senders.iter().filter(|(_, (receiver, _))| !own.contains(receiver));
+        paused.extend(others.map(|(name, _)| name.clone()));
         let is_needed = own.iter().any(|receiver| receiver.kind != ReceiverKind::Heartbeat);
         let diagnosis =
             Arc::new(if is_needed { diagnose(&cx).await.1 } else { Diagnosis::default() });
         for receiver in own {
             let (_, sender) = senders.entry(receiver.name.clone()).or_insert_with(|| {
-                (receiver.clone(), Arc::new(Mutex::new(Sender::new(&cx, receiver))))
+                (receiver.clone(), Arc::new(Mutex::new(Sender::new(&cx, receiver.clone()))))
             });
             if let Ok(mut sender) = Arc::clone(sender).try_lock_owned() {
-                let (diagnosis, now) = (Arc::clone(&diagnosis), cx.now());
+                if paused.remove(&receiver.name) {
+                    let tracker = sender.tracker.for_next_turn();
+                    *sender = Sender { tracker, ..Sender::new(&cx, receiver) };
+                }
+                let diagnosis = Arc::clone(&diagnosis);
+                let now = cx.now();
                 tasks.spawn_boxed(async move { sender.step(now, &diagnosis).await });
             }
         }
@@ -73,7 +85,7 @@ fn backoff(failures: u32) -> Duration {
         .map_or(Duration::ZERO, |more| (MIN_BACKOFF * (1 << more.min(10))).min(MAX_BACKOFF))
 }
 
-/// One receiver, for as long as it is this node's turn.
+/// Sends to one receiver while it is this node's turn.
 pub(super) struct Sender {
     cx: Arc<Context>,
     receiver: Receiver,
@@ -81,7 +93,7 @@ pub(super) struct Sender {
     next: BootTime,
     failures: u32,
     /// The records that the map has refused, by id. A full disk must be reported too, and only once.
-    unsaved: BTreeMap<String, Option<Told>>,
+    unsaved: BTreeMap<String, Option<Alert>>,
 }
 
 impl Sender {
@@ -101,8 +113,8 @@ impl Sender {
     pub(super) async fn step(&mut self, now: BootTime, diagnosis: &Diagnosis) {
         self.save().await;
         let mut due = self.tracker.step(now, diagnosis, &self.told());
-        let own = Fault::Receiver(self.receiver.name.clone());
-        due.retain(|message| message.fault != own);
+        let own = Kind::ReceiverFailing.of_item(self.receiver.name.as_str());
+        due.retain(|message| message.alert.problem() != own);
         // The record of another node's failure can arrive late, after a partition.
         let recorded =
             self.receiver.failure(&self.cx.map_view()).map_or(0, |failure| failure.count);
@@ -116,7 +128,7 @@ impl Sender {
             deliver(&cx, &receiver, &Message::test(), async {}).await
         } else if !due.is_empty() {
             self.send(&due).await
-        } else if self.failures > 0 && self.tracker.is_settled(diagnosis, &self.told(), &own) {
+        } else if self.failures > 0 && self.tracker.is_settled(&own) {
             // With nothing left to deliver, the failure ends once the receiver can be reached.
             Box::pin(async { receiver.address(&cx)?.connect().await.map(drop) }).await
         } else {
@@ -130,7 +142,7 @@ impl Sender {
                 self.failures = self.failures.saturating_add(1);
                 self.next = cx.now().max(now) + backoff(self.failures);
                 let failure = Failure { node: cx.name_of(cx.me), count: self.failures, error };
-                self.write(vec![set(receiver.failure_key(), &failure)]).await;
+                self.write(vec![NOTIFY_FAILURE.set(&receiver.name, &failure)]).await;
             }
         }
     }
@@ -140,12 +152,12 @@ impl Sender {
         for message in due.iter().take(MAX_PER_POLL) {
             // A node that is cut off cannot connect, and so leaves no record of what only it sees.
             let before = async {
-                self.unsaved.insert(message.id(), Some(Told::before(message)));
+                self.unsaved.insert(message.alert.id(), Some(message.alert.clone()));
                 self.save().await;
                 tokio::time::sleep(SPREAD).await;
             };
             deliver(&cx, &receiver, message, before).await?;
-            self.unsaved.insert(message.id(), Told::after(message));
+            self.unsaved.insert(message.alert.id(), message.confirmed());
             self.save().await;
         }
         Ok(())
@@ -154,23 +166,27 @@ impl Sender {
     async fn clear_failure(&mut self) {
         self.failures = 0;
         if self.receiver.failure(&self.cx.map_view()).is_some() {
-            self.write(vec![Annotation::remove(self.receiver.failure_key())]).await;
+            self.write(vec![NOTIFY_FAILURE.remove(&self.receiver.name)]).await;
         }
     }
 
-    fn told(&self) -> Vec<Told> {
+    fn told(&self) -> Vec<Alert> {
         let view = self.cx.map_view();
-        let saved = view
-            .annotations(self.receiver.records())
-            .filter(|(id, _)| !self.unsaved.contains_key(*id));
-        let saved = saved.filter_map(|(_, value)| serde_json::from_slice::<Told>(value).ok());
+        let saved = NOTIFY_TOLD
+            .under(&view, &self.receiver.name)
+            .filter(|(id, _)| !self.unsaved.contains_key(id));
+        // A record of a later release may have another id here, and could then never be removed.
+        let saved = saved.filter_map(|(id, value)| {
+            serde_json::from_value::<Alert>(value?).ok().filter(|alert| alert.id() == id)
+        });
         saved.chain(self.unsaved.values().flatten().cloned()).collect()
     }
 
     async fn save(&mut self) {
-        let edit = |(id, told): (&String, &Option<Told>)| match told {
-            Some(told) => set(self.receiver.records() + id, told),
-            None => Annotation::remove(self.receiver.records() + id),
+        let key = |id: &String| (self.receiver.name.clone(), id.clone());
+        let edit = |(id, told): (&String, &Option<Alert>)| match told {
+            Some(told) => NOTIFY_TOLD.set(&key(id), &serde_json::json!(told)),
+            None => NOTIFY_TOLD.remove(&key(id)),
         };
         let edits: Vec<_> = self.unsaved.iter().map(edit).collect();
         if !edits.is_empty() && self.write(edits).await {
@@ -180,8 +196,8 @@ impl Sender {
 
     /// Whether the edits were stored. They are not if the receiver has been removed or replaced.
     async fn write(&self, edits: Vec<Annotation>) -> bool {
-        let (map, stored) =
-            (self.cx.map.clone(), read::<Receiver>(&self.cx.map_view(), &self.receiver.key()));
+        let map = self.cx.map.clone();
+        let stored = NOTIFY_RECEIVER.readable(&self.cx.map_view(), &self.receiver.name);
         stored.as_ref() == Some(&self.receiver)
             && matches!(spawn_blocking(move || map.edit_annotated(&[], &edits)).await, Ok(Ok(())))
     }

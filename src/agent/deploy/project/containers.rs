@@ -5,6 +5,7 @@ use flocker_gossip::model::{
 };
 
 use super::{Resolver, adoption, bad};
+use crate::agent::model::Decode as _;
 use crate::api::ApiError;
 use crate::manifest::{Deployment, SecretDraft, SecretSource, SecretValue, ServiceDraft};
 
@@ -34,7 +35,7 @@ impl Resolver<'_> {
             if self.mesh.old_node.is_some() {
                 *behaviour = Behaviour::default();
             } else if let Some(old) = old.and_then(|old| old.engine.container()) {
-                let before = old.options.behaviour();
+                let before = old.options.setup();
                 behaviour.plain &= before.plain;
                 if !before.plain && before.inherited.is_empty() && old.check == new.check {
                     behaviour.inherited.clear();

@@ -3,6 +3,7 @@
 use flocker_gossip::model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy};
 
 use super::groups::has_volume;
+use crate::agent::model::Decode as _;
 use crate::manifest::{Deployment, RouteDraft, ServiceDraft, route};
 
 type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
@@ -71,7 +72,7 @@ pub(crate) fn hidden_clients(
             services.iter().find(|service| service.name == draft.service)?.engine.container()?;
         let key = project.services.iter().find(|(_, name)| **name == draft.service);
         let endpoints = key.and_then(|(key, _)| project.endpoints.get(key));
-        let is_plain = container.options.behaviour().plain;
+        let is_plain = container.options.setup().plain;
         let is_publisher =
             endpoints.is_some_and(|own| route::is_publisher(own, container.port, is_plain, http));
         route::hidden_client(&draft.key, draft.service.as_str(), is_publisher)
@@ -83,8 +84,7 @@ pub(crate) fn hidden_clients(
 pub(crate) fn warnings(services: &[ServiceDraft], http: &[u16]) -> Vec<String> {
     let warning = |draft: &ServiceDraft| {
         let (container, name) = (draft.engine.container()?, &draft.name);
-        if container.options.behaviour().cluster_socket.is_some()
-            && container.docker_socket().is_none()
+        if container.options.setup().cluster_socket.is_some() && container.docker_socket().is_none()
         {
             return Some(format!("service {name} has 'docker-socket', but mounts no docker.sock"));
         }

@@ -6,6 +6,7 @@ use flocker_base::clock::millis;
 use flocker_gossip::model::{Failover, ServiceSpec, VolumePolicy};
 
 use super::{Resolver, bad};
+use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::host_names;
 use crate::api::ApiError;
 use crate::manifest::policy::NEVER_MS;
@@ -39,7 +40,7 @@ fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
         if failover.is_some_and(|it| it != Failover::Manual) {
             return Some(format!("the volume of {name} asks for automatic failover"));
         }
-        primaries.insert(engine.options().behaviour().primary.map(|it| it.name));
+        primaries.insert(engine.options().policy().primary.map(|it| it.name));
     }
     (primaries.len() > 1).then(|| "they do not all have the same 'primary' name".to_owned())
 }
@@ -56,8 +57,8 @@ impl Resolver<'_> {
     ) -> Result<Vec<String>, ApiError> {
         // A member stays one until its file says otherwise.
         let declared = |draft: &ServiceDraft| {
-            let kept = || self.deployed(draft)?.options().behaviour().member_of;
-            draft.engine.options().behaviour().member_of.or_else(kept)
+            let kept = || self.deployed(draft)?.options().policy().member_of;
+            draft.engine.options().policy().member_of.or_else(kept)
         };
         let mut names: Vec<_> = deployment.services.iter().map(declared).collect();
         if self.mesh.old_node.is_none() {
@@ -85,7 +86,7 @@ impl Resolver<'_> {
     ) -> Vec<(String, Vec<usize>)> {
         let mut clusters: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (index, draft) in self.request.project.deployment.services.iter().enumerate() {
-            if let Some(cluster) = draft.engine.options().behaviour().recognized {
+            if let Some(cluster) = draft.engine.options().setup().recognized {
                 clusters.entry(cluster).or_default().push(index);
             }
         }
@@ -148,7 +149,7 @@ impl Resolver<'_> {
                 .hint("change that, or set 'x-flocker: {member-of: false}'"));
         }
         let mut taken = self.request.project.endpoints.values().flat_map(host_names);
-        let primary = drafts.clone().find_map(|it| it.engine.options().behaviour().primary);
+        let primary = drafts.clone().find_map(|it| it.engine.options().policy().primary);
         if let Some(primary) =
             primary.filter(|primary| taken.any(|it| it.eq_ignore_ascii_case(&primary.name)))
         {
@@ -166,7 +167,7 @@ impl Resolver<'_> {
             .filter_map(|key| self.record.services.get(key));
         let has_others = left_out
             .flat_map(|service| self.mesh.services(service))
-            .any(|other| other.options().member_of().as_deref() == Some(name));
+            .any(|other| other.options().ensemble().as_deref() == Some(name));
         let votes = |it: &ServiceDraft| {
             it.engine.container().is_some_and(|own| needs_majority(own, &it.command))
         };
@@ -197,11 +198,10 @@ impl Resolver<'_> {
     ) -> Result<(), ApiError> {
         let (draft, is_member) =
             (&mut deployment.services[index], name.as_ref().is_some_and(|it| !it.is_empty()));
-        let before = self.deployed(draft).map(|it| it.options().member_of().is_some());
-        let was_plain =
-            self.deployed(draft).and_then(|it| it.options().behaviour().plain_directory);
+        let before = self.deployed(draft).map(|it| it.options().ensemble().is_some());
+        let was_plain = self.deployed(draft).and_then(|it| it.options().setup().plain_directory);
         let Some(options) = draft.engine.options_mut() else { return Ok(()) };
-        if !is_member && options.behaviour().primary.is_some() {
+        if !is_member && options.policy().primary.is_some() {
             return Err(bad(format!("service {} has 'primary', but is no member", draft.name))
                 .hint("add 'member-of' to its 'x-flocker'"));
         }
@@ -215,7 +215,7 @@ impl Resolver<'_> {
         options.drain.ends_sessions |= is_member;
         // An unchanged file leaves the interval as the operator has set it.
         let is_plain = options
-            .behaviour()
+            .setup()
             .plain_directory
             .filter(|it| Some(*it) != was_plain || before != Some(true));
         let volume =

@@ -12,6 +12,7 @@ use super::homes::{Home, root_member, source_name};
 use super::layout::rewrite;
 use super::names::fit;
 use super::{Resolver, bad, unit};
+use crate::agent::model::Decode as _;
 use crate::api::{ApiError, VolumeLocation};
 use crate::manifest::project::VolumeSource;
 use crate::manifest::{Deployment, PolicyDraft, ServiceDraft};
@@ -54,7 +55,7 @@ pub(super) fn has_volume(draft: &ServiceDraft) -> bool {
 /// A volume's lease keeps a pinned service on its node, and chooses the one node that runs a scheduled job.
 fn needs_lease(draft: &ServiceDraft) -> bool {
     let options = draft.engine.options();
-    options.pinned || options.behaviour().schedule.is_some()
+    options.pinned || options.policy().schedule.is_some()
 }
 
 /// Adds a mount of the volume `key` to a container.

@@ -6,6 +6,7 @@ use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
 
 use super::definitions::{Definitions, SavedProject, SavedService, SavedVolume, volume_owner};
+use crate::agent::model::Decode as _;
 use crate::agent::routing::acme;
 use crate::api::{ApiError, ErrorCode};
 use crate::transfer::backup::Policy;
@@ -160,7 +161,7 @@ impl Prefix<'_> {
         self.add(spec.secrets.iter_mut().map(|used| &mut used.secret))?;
         self.add(rules.near.iter_mut().chain(&mut rules.apart).chain(&mut rules.region_of))?;
         let Some(options) = spec.engine.options_mut() else { return Ok(()) };
-        let mut optional = Vec::from_iter(options.behaviour().optional);
+        let mut optional = Vec::from_iter(options.setup().optional);
         let dependencies = options.depends_on.iter_mut().map(|dependency| &mut dependency.service);
         self.add(dependencies.chain(&mut options.network_of).chain(&mut optional))?;
         options.change_behaviour(|behaviour| behaviour.optional = optional.into_iter().collect());

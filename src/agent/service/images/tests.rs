@@ -193,7 +193,8 @@ async fn services_run_only_on_the_architecture_of_their_image_or_their_constrain
         *locked(&node.cx.images.architecture) = Some(architecture.to_owned());
         eventually("the architecture is known", async || {
             let view = cluster.nodes[0].cx.map_view();
-            (state::images::architecture(&view, node.cx.me) == Some(architecture)).then_some(())
+            (state::images::architecture(&view, node.cx.me).as_deref() == Some(architecture))
+                .then_some(())
         })
         .await;
     }

@@ -26,6 +26,7 @@ use super::reconcile::{self, Act, Pace};
 use super::singleton::{self, Obstacle, Peer, is_singleton};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::Site;
 use crate::agent::rpc::StatelessReport;
 use crate::agent::service::monitor::Monitors;
@@ -318,7 +319,7 @@ impl Controller {
                 Some(Act::Stop(_)) if next == Some(Act::Start) && !self.can_start(spec) => return,
                 Some(Act::Stop(id)) => {
                     if own.iter().any(|it| it.id == id && it.hopeless) {
-                        self.count_failure(spec.id, !spec.options().behaviour().plain);
+                        self.count_failure(spec.id, !spec.options().setup().plain);
                     }
                     own.retain(|it| it.id != id);
                     self.stop(spec.id, id);
@@ -338,7 +339,7 @@ impl Controller {
         // A restart passes the container's files on, so the old instance has to exit first.
         let restarted = ServiceSpec { restarts: spec.restarts.wrapping_sub(1), ..spec.clone() };
         let restarted = state::stateless::definition(&view, &restarted);
-        let is_restart = spec.options().behaviour().plain
+        let is_restart = spec.options().setup().plain
             && state.own.values().any(|own| {
                 own.service == spec.id
                     && (own.definition == restarted || own.condition.health == Health::Expired)

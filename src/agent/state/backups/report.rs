@@ -1,6 +1,5 @@
 //! The state of the backups, for status, metrics and the web page. Pure.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use flocker_base::WallTime;
@@ -10,14 +9,14 @@ use flocker_gossip::model::ServiceSpec;
 
 use super::schedule::Schedule;
 use super::{awaits_restore, settings, volumes};
+use crate::agent::finding::{Finding, Kind, Plural};
+use crate::agent::state::annotations::BACKUP_UNSHOWN_KEY;
 use crate::agent::state::local_data;
-use crate::api::{Attention, BackupRepository, BackupStatus, Severity};
+use crate::api::{BackupRepository, BackupStatus, Severity};
 
 /// Paths that every machine has its own of.
 const SYSTEM_PATHS: [&str; 7] =
     ["/dev", "/proc", "/sys", "/run", "/var/run", "/etc/localtime", "/etc/timezone"];
-/// The most volumes that one problem names.
-const MAX_NAMED: usize = 5;
 
 pub(crate) fn status(view: &MapView, now: WallTime) -> BackupStatus {
     let mut status = BackupStatus::default();
@@ -59,47 +58,40 @@ pub(crate) fn host_paths(service: &ServiceSpec) -> impl Iterator<Item = String> 
         .map(|path| format!("service {} mounts {} of its node", service.name, path.escape_debug()))
 }
 
-/// One problem for each kind of trouble, with the volumes that have it.
-pub(crate) fn problems(view: &MapView, now: WallTime) -> Vec<Attention> {
+/// One finding for each fault of each repository.
+pub(crate) fn failures(repositories: &[BackupRepository]) -> Vec<Finding> {
+    let finding = |row: &BackupRepository, kind: Kind, severity, what, why: Option<&String>| {
+        let (id, name) = match &row.volume {
+            Some(volume) => (kind.of_volume(volume), volume.as_str()),
+            None => (kind.of_cluster(), "the definitions"),
+        };
+        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+        let mut found = Finding::new(id, severity, format!("{what} {name}")).detail(&why);
+        found.plural = Some(Plural::Cause(what, why));
+        found.command("flocker backup status".to_owned())
+    };
+    let backups = repositories.iter().filter(|row| row.overdue || row.error.is_some()).map(|row| {
+        let (severity, what) = if row.overdue {
+            (Severity::Critical, "there is no recent backup of")
+        } else {
+            (Severity::Warning, "the last backup failed for")
+        };
+        finding(row, Kind::BackupFailing, severity, what, row.error.as_ref())
+    });
+    let checks = repositories.iter().filter(|row| row.check_error.is_some()).map(|row| {
+        let what = "checking or pruning the backups failed for";
+        finding(row, Kind::BackupCheck, Severity::Warning, what, row.check_error.as_ref())
+    });
+    backups.chain(checks).collect()
+}
+
+pub(crate) fn findings(view: &MapView, now: WallTime) -> Vec<Finding> {
     let status = status(view, now);
-    let mut kinds = BTreeMap::<_, (Vec<&str>, Option<&String>)>::new();
-    for row in status.repositories.iter().filter(|_| status.enabled) {
-        let all = [
-            (row.overdue, (true, "there is no recent backup of"), &row.error),
-            (
-                !row.overdue && row.error.is_some(),
-                (false, "the last backup failed for"),
-                &row.error,
-            ),
-            (
-                row.check_error.is_some(),
-                (false, "checking or pruning the backups failed for"),
-                &row.check_error,
-            ),
-        ];
-        for (_, kind, why) in all.into_iter().filter(|(applies, ..)| *applies) {
-            let (names, cause) = kinds.entry(kind).or_default();
-            names.push(row.volume.as_ref().map_or("the definitions", |name| name.as_str()));
-            *cause = cause.or(why.as_ref());
-        }
-    }
-    let mut found = Vec::new();
-    if status.enabled && view.annotation(super::UNSHOWN_KEY).is_some() {
+    let mut found = if status.enabled { failures(&status.repositories) } else { Vec::new() };
+    if status.enabled && BACKUP_UNSHOWN_KEY.contains(view, &()) {
         let text = "the recovery key of the backups has not been shown yet".to_owned();
-        found.push(Attention {
-            severity: Severity::Critical,
-            text,
-            command: Some("flocker backup enable".to_owned()),
-        });
-    }
-    for ((is_critical, what), (names, cause)) in kinds.into_iter().rev() {
-        let mut text = format!("{what} {}", names[..names.len().min(MAX_NAMED)].join(", "));
-        text.extend(
-            (names.len() > MAX_NAMED).then(|| format!(" and {} more", names.len() - MAX_NAMED)),
-        );
-        text.extend(cause.map(|cause| format!(": {cause}")));
-        let severity = if is_critical { Severity::Critical } else { Severity::Warning };
-        found.push(Attention { severity, text, command: Some("flocker backup status".to_owned()) });
+        let unshown = Finding::critical(Kind::BackupKey.of_cluster(), text);
+        found.insert(0, unshown.command("flocker backup enable".to_owned()));
     }
     for volume in view
         .volumes()
@@ -109,7 +101,7 @@ pub(crate) fn problems(view: &MapView, now: WallTime) -> Vec<Attention> {
             "volume {} is not restored yet: if 'flocker backup restore' has ended, repeat it",
             volume.name
         );
-        found.push(Attention { severity: Severity::Warning, text, command: None });
+        found.push(Finding::warning(Kind::RestoreIncomplete.of_volume(&volume.name), text));
     }
     found
 }

@@ -9,11 +9,11 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ContainerOptions, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
+use crate::agent::model::Decode as _;
+use crate::agent::state::annotations::SCHEDULE;
 use crate::manifest::schedule::ZonedSchedule;
 use crate::transfer::session::{Job, JobRun};
 
-/// A service's id, `/` and a node's id follow it in a key.
-pub(crate) const PREFIX: &str = "schedule/";
 const KEPT_RUNS: usize = 10;
 /// A job that is further behind runs once for all the times that it has missed.
 pub(crate) const CATCH_UP: Duration = Duration::from_secs(300);
@@ -51,19 +51,23 @@ pub(crate) enum Step {
 
 /// The schedule that is in force.
 pub(crate) fn of(service: &ServiceSpec) -> Option<String> {
-    service.options().behaviour().schedule.filter(|_| !service.stopped)
+    service.options().policy().schedule.filter(|_| !service.stopped)
 }
 
 /// Whether a job with these options names a time zone.
 pub(crate) fn has_zone(options: &ContainerOptions) -> bool {
-    options.behaviour().schedule.is_some_and(|schedule| ZonedSchedule::has_zone(&schedule))
+    options.policy().schedule.is_some_and(|schedule| ZonedSchedule::has_zone(&schedule))
 }
 
 impl History {
     pub(crate) fn of(view: &MapView, service: ServiceId) -> Self {
-        let all = view.annotations(format!("{PREFIX}{service}/"));
-        let all = all.filter_map(|(_, bytes)| serde_json::from_slice::<Self>(bytes).ok());
+        let all = SCHEDULE.under(view, &service).filter_map(|(_, history)| history);
         all.max_by_key(|history| history.version).unwrap_or_default()
+    }
+
+    /// An unreadable history may have runs that the others lack, and those must not be repeated.
+    pub(crate) fn is_readable(view: &MapView, service: ServiceId) -> bool {
+        SCHEDULE.under(view, &service).all(|(_, history)| history.is_some())
     }
 
     fn next_after(&self, time: WallTime) -> Option<WallTime> {
@@ -115,12 +119,14 @@ impl History {
 
 /// What is shown of a service that has a schedule.
 pub(crate) fn job(view: &MapView, service: &ServiceSpec, now: WallTime) -> Option<Job> {
-    let schedule = service.options().behaviour().schedule?;
+    let schedule = service.options().policy().schedule?;
     let mut history = History::of(view, service.id);
     if history.schedule != of(service) {
         (history.schedule, history.through) = (of(service), now);
     }
-    Some(Job { schedule, next: history.next_after(history.through), runs: history.runs })
+    let next =
+        history.next_after(history.through).filter(|_| History::is_readable(view, service.id));
+    Some(Job { schedule, next, runs: history.runs })
 }
 
 #[cfg(test)]

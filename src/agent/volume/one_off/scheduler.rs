@@ -21,9 +21,11 @@ use super::{Slot, TICK, failed, writable};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::placement::availability;
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::{self, AddedRequest};
+use crate::agent::state::annotations::SCHEDULE;
 use crate::agent::state::lifecycle::one_off::SCHEDULED;
-use crate::agent::state::lifecycle::schedule::{self, History, PREFIX, Step, Version};
+use crate::agent::state::lifecycle::schedule::{self, History, Step, Version};
 use crate::api::ApiError;
 use crate::task::{SpawnBoxed as _, spawn_blocking};
 
@@ -44,7 +46,7 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
             }
         }
         retries.retain(|_, at| cx.now() < *at);
-        for service in cx.map_view().services().filter(|it| it.spec.options().is_dormant()) {
+        for service in cx.map_view().services().filter(|it| it.spec.options().is_one_off_only()) {
             if !retries.contains_key(&service.spec.id)
                 && let Some((slot, history, step)) = due(&cx, &service.spec)
             {
@@ -60,7 +62,7 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
 
 fn due(cx: &Arc<Context>, service: &ServiceSpec) -> Option<(Slot, History, Step)> {
     let (view, volume) = (cx.map_view(), service.volume_id()?);
-    writable(cx, volume)?;
+    writable(cx, volume).filter(|_| History::is_readable(&view, service.id))?;
     let is_drained =
         availability(&view, cx.me) >= Availability::Drained && cx.pinned_by(volume).is_none();
     let (history, is_moving) =
@@ -162,8 +164,7 @@ async fn store(slot: &Slot, history: &mut History) -> Result<(), ApiError> {
     let (newest, count) = history.version.unwrap_or((flocker_base::Epoch::ZERO, 0));
     // The epochs start again if the job gets another volume.
     history.version = slot.lease.map(|(_, epoch)| (epoch.max(newest), count + 1));
-    let value = serde_json::to_vec(history).map_err(failed)?;
-    edit(cx, vec![Annotation::set(format!("{PREFIX}{service}/{}", cx.me), value)]).await?;
+    edit(cx, vec![SCHEDULE.set(&(service, cx.me), history)]).await?;
     cx.until_map(|view| History::of(view, service).version >= history.version).await;
     Ok(())
 }
@@ -175,12 +176,11 @@ async fn edit(cx: &Context, changes: Vec<Annotation>) -> Result<(), ApiError> {
 
 /// Removes this node's histories of the services that are jobs no more.
 async fn forget_removed(cx: &Context) -> Result<(), ApiError> {
-    let (view, own) = (cx.map_view(), format!("/{}", cx.me));
-    let removal = |(key, _): (&str, &[u8])| {
-        let service = view.service(&key.strip_suffix(&own)?.parse().ok()?);
-        let is_gone = service.is_none_or(|listed| !listed.spec.options().is_dormant());
-        is_gone.then(|| Annotation::remove(format!("{PREFIX}{key}")))
+    let view = cx.map_view();
+    let is_gone = |(service, node): &(ServiceId, StoreId)| {
+        *node == cx.me && view.service(service).is_none_or(|job| !job.options().is_one_off_only())
     };
-    let gone: Vec<_> = view.annotations(PREFIX.to_owned()).filter_map(removal).collect();
+    let gone =
+        Vec::from_iter(SCHEDULE.keys(&view).filter(is_gone).map(|key| SCHEDULE.remove(&key)));
     if gone.is_empty() || cx.removed.is_set() { Ok(()) } else { edit(cx, gone).await }
 }

@@ -5,7 +5,7 @@ use flocker_gossip::map::Annotation;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::agent::state::lifecycle::schedule::{History, PREFIX};
+use crate::agent::state::lifecycle::schedule::History;
 use crate::agent::testing::{TestCluster, TestNode, eventually};
 use crate::api::{Destination, MoveRequest, Operations as _};
 use crate::supervisor::BackOff;
@@ -61,7 +61,7 @@ async fn a_job_that_is_due_runs_on_one_node_and_its_result_moves_with_it() {
     assert!(node.cx.engine.instances().await.is_empty());
     let overdue =
         serde_json::to_vec(&History { through: WallTime::default(), ..history() }).unwrap();
-    let key = format!("{PREFIX}{}/{}", service.id, node.cx.me);
+    let key = format!("schedule/{}/{}", service.id, node.cx.me);
     node.cx.map.edit_annotated(&[], &[Annotation::set(key, overdue)]).unwrap();
 
     eventually("it runs", async || node.engine.is_running(id).then_some(())).await;

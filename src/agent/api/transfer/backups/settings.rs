@@ -2,14 +2,16 @@
 //! node has used it.
 
 use flocker_base::{Name, StoreId};
-use flocker_gossip::map::Annotation;
 use futures_util::future::try_join_all;
 
 use super::{MAX_AT_ONCE, Reporter};
 use crate::agent::backup::{self, seal, store, unseal};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::find_volume;
-use crate::agent::state::backups::{self, SETTINGS, Settings, UNSHOWN_KEY, report, schedule};
+use crate::agent::state::annotations::{
+    BACKUP_POLICY, BACKUP_RECORD, BACKUP_SETTINGS, BACKUP_UNSHOWN_KEY,
+};
+use crate::agent::state::backups::{self, Settings, report, schedule};
 use crate::api::{ApiError, ErrorCode};
 use crate::restic::{Access, Call, Key, Restic, ResticError};
 use crate::transfer::backup::{BackupCommand, Enable, Enabled, Policy};
@@ -27,7 +29,9 @@ fn check(policy: Policy) -> Result<Policy, ApiError> {
 
 pub(super) async fn enable(user: &Reporter, request: Enable) -> Result<Enabled, ApiError> {
     let (cx, view) = (&user.cx, user.cx.map_view());
-    let old = backups::settings(&view);
+    // Unreadable settings hold the key of the existing backups, which a new one must not replace.
+    let old = BACKUP_SETTINGS.get(&view, &());
+    let old = if request.key.is_some() { old.unwrap_or_default() } else { old? };
     let policy = check(request.policy.or(old.as_ref().map(|old| old.policy).unwrap_or_default()))?;
     let is_new_key = old.is_none() && request.key.is_none();
     let access = merge(cx, old.as_ref(), request)?;
@@ -36,7 +40,7 @@ pub(super) async fn enable(user: &Reporter, request: Enable) -> Result<Enabled, 
     let (live, down): (Vec<_>, Vec<_>) = full.partition(|node| cx.is_live(*node));
     on_all(user, &live, || BackupCommand::CheckProgram).await?;
     if is_new_key {
-        store(cx, vec![backups::set(UNSHOWN_KEY, &seal(cx, &access.key)?)]).await?;
+        store(cx, vec![BACKUP_UNSHOWN_KEY.set(&(), &seal(cx, &access.key)?)]).await?;
     }
     let is_created = create_or_open(cx, &restic).await?;
     let probed = on_all(user, &live, || BackupCommand::Probe(access.clone())).await;
@@ -48,10 +52,10 @@ pub(super) async fn enable(user: &Reporter, request: Enable) -> Result<Enabled, 
     let since = running.map_or_else(|| cx.clock.wall(), |old| old.since);
     let settings =
         Settings { location: access.location.clone(), sealed: seal(cx, &access)?, policy, since };
-    let mut changes = vec![backups::set(SETTINGS, &settings)];
+    let mut changes = vec![BACKUP_SETTINGS.set(&(), &settings)];
     // The location has been emptied since these results.
     let stale = settings.recorded(&view).into_iter().map(Some).chain([None]).filter(|_| is_created);
-    changes.extend(stale.map(|subject| Annotation::remove(settings.record_key(subject))));
+    changes.extend(stale.map(|subject| BACKUP_RECORD.remove(&settings.record_key(subject))));
     store(cx, changes).await?;
     cx.events.add(
         cx.clock.wall(),
@@ -107,11 +111,11 @@ async fn create_or_open(cx: &Context, restic: &Restic) -> Result<bool, ApiError>
 }
 
 fn unshown_key(cx: &Context) -> Option<Key> {
-    unseal(cx, &backups::read::<String>(&cx.map_view(), UNSHOWN_KEY)?).ok()
+    unseal(cx, &BACKUP_UNSHOWN_KEY.readable(&cx.map_view(), &())?).ok()
 }
 
 pub(super) async fn key_shown(cx: &Context) -> Result<(), ApiError> {
-    store(cx, vec![Annotation::remove(UNSHOWN_KEY.to_owned())]).await
+    store(cx, vec![BACKUP_UNSHOWN_KEY.remove(&())]).await
 }
 
 /// The key stays when the location changes. The credentials do not: they are not for that server.
@@ -154,9 +158,9 @@ async fn on_all(
 
 /// The location and the key stay, for restores.
 pub(super) async fn disable(cx: &Context) -> Result<(), ApiError> {
-    let Some(mut settings) = backups::settings(&cx.map_view()) else { return Ok(()) };
+    let Some(mut settings) = BACKUP_SETTINGS.get(&cx.map_view(), &())? else { return Ok(()) };
     settings.policy.off = true;
-    store(cx, vec![backups::set(SETTINGS, &settings)]).await?;
+    store(cx, vec![BACKUP_SETTINGS.set(&(), &settings)]).await?;
     cx.events.add(
         cx.clock.wall(),
         "backup.disabled",
@@ -174,5 +178,5 @@ pub(super) async fn set(
 ) -> Result<(), ApiError> {
     let id = find_volume(cx, volume)?.id;
     let policy = if reset { policy } else { policy.or(backups::own_policy(&cx.map_view(), id)) };
-    store(cx, vec![backups::set(backups::policy_key(id), &check(policy)?)]).await
+    store(cx, vec![BACKUP_POLICY.set(&id, &check(policy)?)]).await
 }

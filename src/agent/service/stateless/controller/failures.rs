@@ -7,6 +7,8 @@ use flocker_base::sync::locked;
 
 use super::Controller;
 use crate::agent::context::error::StepError;
+use crate::agent::model::Decode as _;
+use crate::agent::state::crashes::Crash;
 use crate::agent::state::instance::limits::{self, STATELESS};
 use crate::agent::state::stateless::definition;
 use crate::agent::state::{local_data, updates};
@@ -66,13 +68,20 @@ impl Controller {
             view.service(&own.service).filter(|it| definition(&view, &it.spec) == own.definition);
         if let Some(service) = current.filter(|_| !completes) {
             cx.update_failures.exited(&view, &service.spec, &why);
+            let crash = Crash {
+                at: cx.now(),
+                was_ready: own.is_ready()
+                    || cx.now().saturating_since(own.since) >= STATELESS.stable,
+                is_out_of_memory: cx.health.oom_kills.has_caused(exit.how, cx.now()),
+            };
+            cx.health.crashes.note(&view, &service.spec, exit, crash);
         }
         if completes || (own.is_ready() && cx.now().saturating_since(own.since) >= STATELESS.stable)
         {
             self.failed.remove(&own.service);
         } else {
             // As under Docker, a container that crashes is restarted where its files are.
-            let is_plain = current.is_some_and(|listed| listed.spec.options().behaviour().plain);
+            let is_plain = current.is_some_and(|listed| listed.spec.options().setup().plain);
             self.fail(own.service, &why, !is_plain);
         }
     }

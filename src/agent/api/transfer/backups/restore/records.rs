@@ -11,6 +11,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::deploy::restore::definitions::SavedService;
 use crate::agent::deploy::restore::{Plan, PlannedVolume};
+use crate::agent::state::annotations::BACKUP_POLICY;
 use crate::agent::state::backups;
 use crate::agent::volume::pending_edits::{amend_service, waits};
 use crate::api::ApiError;
@@ -20,9 +21,7 @@ use crate::transfer::backup::{Action, Policy};
 pub(super) fn create_volume(cx: &Context, volume: &PlannedVolume) -> Result<(), ApiError> {
     let Some((spec, policy)) = &volume.new else { return Ok(()) };
     let mut annotations = vec![backups::begin_restore(spec.id)];
-    annotations.extend(
-        (*policy != Policy::default()).then(|| backups::set(backups::policy_key(spec.id), policy)),
-    );
+    annotations.extend((*policy != Policy::default()).then(|| BACKUP_POLICY.set(&spec.id, policy)));
     cx.map
         .edit_annotated(&[Edit::PutVolume(spec.clone())], &annotations)
         .map_err(|error| of_map(&error))?;

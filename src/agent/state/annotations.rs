@@ -1,0 +1,81 @@
+//! Every family of annotations in the map: its key, its encoding, and what happens if a value cannot be
+//! read. Nothing else reads or builds an annotation. Keys and encodings are stored, and never change.
+
+use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::SecretName;
+use flocker_network::Range;
+use flocker_replicate::Guid;
+
+mod family;
+#[cfg(test)]
+mod tests;
+
+use super::backups;
+use super::images::ImageReport;
+use super::lifecycle::schedule;
+use super::notifications::{Failure, Receiver};
+use crate::agent::deploy::project::history::History;
+use crate::agent::model::{self, Unreadable};
+use crate::transfer::backup::Policy;
+use family::{Codec, Family};
+
+macro_rules! table {
+    ($($(#[$doc:meta])* $name:ident: $prefix:literal $key:ty => $value:ty, $codec:ident, $effect:expr;)*) => {
+        $($(#[$doc])* pub(crate) const $name: Family<$key, $value> =
+            Family::new($prefix, Codec::$codec, $effect);)*
+
+        /// The labels and annotations that cannot be decoded.
+        pub(crate) fn unreadable(view: &MapView) -> Vec<Unreadable> {
+            let mut found = Vec::from_iter(view.services().filter_map(|listed| model::unreadable(listed)));
+            $(found.extend($name.unreadable(view));)*
+            found
+        }
+    };
+}
+
+const IGNORED: &str = "it is ignored";
+
+table! {
+    ARCHITECTURE: "architecture/" StoreId => String, TEXT, IGNORED;
+    IMAGE: "image/" (ServiceId, StoreId) => ImageReport, TEXT, "that node's image does not count";
+    BACKUP_SETTINGS: "backup/settings" () => backups::Settings, JSON,
+        "no backups are made until 'flocker backup enable LOCATION --key-file FILE'";
+    /// A generated key, sealed, until the user has seen it.
+    BACKUP_UNSHOWN_KEY: "backup/unshown-key" () => String, JSON, "the recovery key cannot be shown";
+    /// By a hash of the location, and a volume's id or [`backups::CLUSTER`].
+    BACKUP_RECORD: "backup/record/" (String, String) => backups::Record, JSON,
+        "the next backup replaces it";
+    BACKUP_POLICY: "backup/policy/" VolumeId => Policy, JSON, "all backups of the volume are kept";
+    /// Set while a restore creates a volume, or changes it together with other things: `None` at first,
+    /// and the id of the backup once that is in the volume.
+    BACKUP_RESTORE: "backup/restore/" VolumeId => Option<String>, JSON,
+        "the volume starts no service until its restore is repeated";
+    /// Each source has its own key, so that the order of two handovers does not depend on clocks.
+    HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
+        "an interrupted move of the member is not resumed";
+    /// The id of the node on which a replaced member must start without data.
+    START_EMPTY: "start-empty/" ServiceId => [u8; 16], BYTES,
+        "the member keeps its data, and does not start until it is removed and deployed again";
+    /// The directory with a container's notable data.
+    LOCAL_DATA: "local-data/" (ServiceId, StoreId) => String, TEXT, IGNORED;
+    /// All places with a container's files, separated by NUL.
+    LOCAL_FILES: "local-files/" (ServiceId, StoreId) => String, TEXT, IGNORED;
+    /// The cluster's range, if that is not the default.
+    NETWORK_RANGE: "network/range" () => Range, TEXT,
+        "each node keeps its range until 'flocker network range' sets one";
+    NOTIFY_RECEIVER: "notify/receiver/" Name => Receiver, JSON,
+        "it gets no notifications until it is added again";
+    NOTIFY_FAILURE: "notify/failure/" Name => Failure, JSON, IGNORED;
+    /// By receiver and alert. Each release adds kinds of alerts, so the sender skips those it does not know.
+    NOTIFY_TOLD: "notify/told/" (Name, String) => serde_json::Value, JSON, "an alert may be repeated";
+    PROJECT: "project/" Name => History, JSON,
+        "the project cannot be deployed, because its volumes could be mistaken";
+    SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,
+        "the job does not run until it is removed and deployed again";
+    /// A sealed value, by the number of the last revision that had it.
+    SECRET: "secret/" (ServiceId, (u32, SecretName)) => Vec<u8>, BYTES, IGNORED;
+    SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
+    /// The revision whose check failed at its start, in little-endian order.
+    UNHEALTHY: "unhealthy/" ServiceId => [u8; 8], BYTES, IGNORED;
+}
