@@ -35,6 +35,7 @@ pub use nodes::{node, nodes, removal, tokens};
 pub use placement::placement;
 pub use secrets::secrets;
 pub use services::{plan, revisions, service};
+pub(crate) use summary::summary_of;
 pub use summary::{only, summary};
 pub use tables::{services, stats, volumes};
 

@@ -11,20 +11,22 @@ use super::values::{
     span, span_or_unknown,
 };
 use crate::api::{
-    Attention, InstanceStatus, Liveness, NodeStatus, ServiceState, Status, VolumeStatus,
+    Attention, InstanceStatus, Liveness, NodeStatus, Problem, ServiceState, Status, StatusReport,
+    VolumeStatus,
 };
 use crate::style::{Mark, Style};
 
 /// The mesh view.
 #[must_use]
 pub fn status(status: &Status, style: &Style) -> String {
-    status_with(status, "", style)
+    status_with(&status.clone().into(), "", style)
 }
 
 /// The same with a further section after the volumes.
-pub(crate) fn status_with(status: &Status, section: &str, style: &Style) -> String {
+pub(crate) fn status_with(report: &StatusReport, section: &str, style: &Style) -> String {
+    let status = &report.status;
     let mut text = head(status);
-    attention(&mut text, status, style);
+    attention(&mut text, report, style);
     nodes(&mut text, status, style);
     volumes(&mut text, status, style);
     text.push_str(section);
@@ -52,17 +54,17 @@ pub(super) fn head(status: &Status) -> String {
     )
 }
 
-fn attention(text: &mut String, status: &Status, style: &Style) {
-    if status.attention.is_empty() {
+fn attention(text: &mut String, report: &StatusReport, style: &Style) {
+    if report.problems.is_empty() {
         text.push_str("No problems.\n");
         return;
     }
     let _ = writeln!(text, "\n{}", style.heading("Problems"));
-    text.extend(status.problems().map(|(cause, effects)| problem(cause, effects, style)));
+    text.extend(report.causes().map(|(cause, effects)| problem(&cause.entry, effects, style)));
 }
 
 /// A problem, with its effects below it.
-pub(super) fn problem(cause: &Attention, effects: &[Attention], style: &Style) -> String {
+pub(super) fn problem(cause: &Attention, effects: &[Problem], style: &Style) -> String {
     let (mark, word) = of_severity(cause.severity);
     let command = |entry: &Attention, indent: &str| {
         entry
@@ -73,8 +75,8 @@ pub(super) fn problem(cause: &Attention, effects: &[Attention], style: &Style) -
     let mut text = format!("  {} {word}: {}\n", style.mark(mark), values::clean(&cause.text));
     text.extend(command(cause, "      "));
     for effect in effects {
-        let _ = writeln!(text, "      - {}", values::clean(effect.effect().unwrap_or_default()));
-        text.extend(command(effect, "        "));
+        let _ = writeln!(text, "      - {}", values::clean(&effect.entry.text));
+        text.extend(command(&effect.entry, "        "));
     }
     text
 }

@@ -8,7 +8,7 @@ use flocker_base::Name;
 use super::cluster::{head, problem};
 use super::tables::{lines, plain};
 use super::values::{self, of_service, of_volume};
-use crate::api::{Liveness, NodeStatus, Severity, Status};
+use crate::api::{Liveness, NodeStatus, Severity, Status, StatusReport};
 use crate::style::{Mark, Style};
 
 /// The fewest lines that a summary is given.
@@ -19,10 +19,16 @@ const MAX_NAMED: usize = 3;
 /// The mesh in at most `rows` lines.
 #[must_use]
 pub fn summary(status: &Status, style: &Style, rows: usize) -> String {
+    summary_of(&status.clone().into(), style, rows)
+}
+
+pub(crate) fn summary_of(report: &StatusReport, style: &Style, rows: usize) -> String {
+    let status = &report.status;
     let counts = counts(status, style);
     // The head, two headings with their gaps, and the last line with its gap.
     let free = rows.max(MIN_ROWS) - counts.lines().count() - 7;
-    let (problems, regions) = (problems(status, style, free / 6), regions(status, style));
+    let problems = problems(report, style, free / 6);
+    let regions = regions(status, style);
     let wanted: usize = problems.iter().map(|it| it.lines().count()).sum();
     let regions = fit(&regions, free.saturating_sub(wanted).max(free / 3), "regions");
     let mut text = head(status);
@@ -52,12 +58,12 @@ fn fit(entries: &[String], rows: usize, what: &str) -> String {
     format!("{}  and {} more {what}\n", entries[..shown].concat(), entries.len() - shown)
 }
 
-fn problems(status: &Status, style: &Style, most_effects: usize) -> Vec<String> {
-    let mut items: Vec<_> = status.problems().collect();
-    items.sort_by_key(|(cause, _)| cause.severity != Severity::Critical);
+fn problems(report: &StatusReport, style: &Style, most_effects: usize) -> Vec<String> {
+    let mut items: Vec<_> = report.causes().collect();
+    items.sort_by_key(|(cause, _)| cause.entry.severity != Severity::Critical);
     let entries = items.into_iter().map(|(cause, effects)| {
         let (shown, others) = effects.split_at(effects.len().min(most_effects));
-        let mut entry = problem(cause, shown, style);
+        let mut entry = problem(&cause.entry, shown, style);
         if !others.is_empty() {
             let _ = writeln!(entry, "      and {} more effect(s)", others.len());
         }

@@ -23,6 +23,8 @@ use tokio::task::JoinSet;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("eu-3", "eu")];
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The return of a node that has died before is notified after five minutes.
+const FLAPPING_TIMEOUT: Duration = Duration::from_secs(420);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_death_and_each_return_is_notified_once() {
@@ -90,7 +92,8 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
         for state in ["firing", "resolved"] {
             let began = SystemClock.boot();
             if state == "firing" { node.kill().await.map(drop) } else { node.start(None) }?;
-            let message = next(&mut messages, TIMEOUT).await.context(state)?;
+            let timeout = if kill == 0 { TIMEOUT } else { FLAPPING_TIMEOUT };
+            let message = next(&mut messages, timeout).await.context(state)?;
             let text = message["text"].as_str().unwrap_or_default();
             ensure!(
                 message["state"] == state && text.starts_with(&format!("node {} ", node.name())),

@@ -23,6 +23,7 @@ use super::conflicts::{MapReply, MapRequest};
 use super::error::{ApiError, ErrorCode};
 use super::events::{EventList, EventQuery};
 use super::export::{ExportEvent, ExportRequest, Exported};
+use super::problems::StatusReport;
 use super::promote::{PromoteRequest, Promoted};
 use super::requests::{
     DeployReply, DeployRequest, MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList,
@@ -94,6 +95,17 @@ impl Client {
     /// As every call: [`ErrorCode::NoAgent`], [`ErrorCode::TimedOut`], or what the agent says.
     pub async fn status(&self) -> Result<Status, ApiError> {
         self.call(Method::GET, "/v1/status", None::<&()>, Effect::Reads).await
+    }
+
+    /// The status with typed problems.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn status_report(&self) -> Result<StatusReport, ApiError> {
+        let report: StatusReport =
+            self.call(Method::GET, "/v1/status", None::<&()>, Effect::Reads).await?;
+        // An agent of release 0.3 sends only `attention`.
+        Ok(if report.problems.is_empty() { report.status.into() } else { report })
     }
 
     /// The agent's cluster. Unlike [`Self::status`], it asks no peer.

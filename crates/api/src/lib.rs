@@ -26,6 +26,7 @@ mod network;
 pub mod nodes;
 mod notifications;
 pub mod placement;
+mod problems;
 pub mod projects;
 pub mod promote;
 pub mod recovery;
@@ -65,6 +66,7 @@ pub use placement::{
     Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
     RebalanceMode,
 };
+pub use problems::{Problem, ProblemId, ProblemKind, StatusReport, Subject};
 pub use projects::{
     CloneSource, DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
 };
@@ -124,6 +126,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// The cluster as this node sees it. Live peers are asked for what only they know; one that does
     /// not answer within 150 ms is left out, and the status says so.
     async fn status(&self) -> Result<Status, ApiError>;
+
+    /// The status with typed problems.
+    async fn status_report(&self) -> Result<StatusReport, ApiError> {
+        Ok(self.status().await?.into())
+    }
 
     /// The cluster that this node belongs to.
     async fn cluster(&self) -> Result<ClusterStatus, ApiError> {

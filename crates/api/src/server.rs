@@ -183,7 +183,7 @@ fn router(server: Arc<Server>) -> Router {
 }
 
 async fn status(State(server): Shared) -> Response {
-    answer(server.within_deadline(server.operations.status()).await)
+    answer(server.within_deadline(server.operations.status_report()).await)
 }
 
 async fn cluster(State(server): Shared) -> Response {

@@ -52,13 +52,6 @@ impl Schema for Status {
     const SCHEMA: &'static str = "flocker.status/1";
 }
 
-impl Status {
-    /// Each problem with its effects.
-    pub fn problems(&self) -> impl Iterator<Item = (&Attention, &[Attention])> {
-        self.attention.chunk_by(|_, next| next.effect().is_some()).filter_map(<[_]>::split_first)
-    }
-}
-
 /// The cluster as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -184,19 +177,6 @@ pub struct VolumeStatus {
     /// The reason why snapshots are not being taken, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_error: Option<String>,
-}
-
-impl VolumeStatus {
-    /// The end of `why_not` for a volume that needs no failover.
-    pub const OF_MEMBER: &'static str =
-        "is a member of a database cluster, whose other members take over";
-
-    /// Whether a replica, or another member of its database cluster, takes over from a lost master.
-    #[must_use]
-    pub fn is_redundant(&self) -> bool {
-        self.can_fail_over
-            || self.why_not.as_ref().is_some_and(|why| why.ends_with(Self::OF_MEMBER))
-    }
 }
 
 /// The state of a volume.
@@ -344,22 +324,6 @@ pub struct Attention {
     pub text: String,
     /// The command that resolves the problem.
     pub command: Option<String>,
-}
-
-impl Attention {
-    const EFFECT: &'static str = "as a result, ";
-
-    /// The entry as an effect of the problem before it.
-    #[must_use]
-    pub fn into_effect(self) -> Self {
-        Self { text: format!("{}{}", Self::EFFECT, self.text), ..self }
-    }
-
-    /// Its own text, if it is an effect of the problem before it.
-    #[must_use]
-    pub fn effect(&self) -> Option<&str> {
-        self.text.strip_prefix(Self::EFFECT)
-    }
 }
 
 /// The severity of a problem.

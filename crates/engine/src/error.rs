@@ -7,9 +7,6 @@ use std::time::Duration;
 use flocker_base::{Name, ServiceId};
 use flocker_model::exec::Ended;
 
-/// Begins the reason for a failed health check. How it ended follows in parentheses, and then its output.
-pub const CHECK_FAILED: &str = "its health check failed";
-
 /// Why an engine could not do as told.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {

@@ -34,7 +34,7 @@ pub mod exec;
 pub mod log;
 pub mod secrets;
 
-pub use error::{CHECK_FAILED, EngineError};
+pub use error::EngineError;
 pub use exec::{Attached, Order, Session};
 pub use flocker_model::exec::Ended;
 pub use log::LogQuery;

@@ -2,7 +2,7 @@
 //! operator's decision and never decides by itself.
 
 use flocker_base::{Name, StoreId, WallTime};
-use flocker_gossip::map::conflict::Conflict;
+use flocker_gossip::map::conflict::{Alarm, Conflict};
 use flocker_gossip::map::stamp::Stamp;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::map::{Amendment, Edit, Kind, MapView, RecordKey};
@@ -12,11 +12,14 @@ use flocker_gossip::model::{
 
 use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
+use crate::agent::finding::Finding;
+use crate::agent::model::Unreadable;
+use crate::agent::state::annotations;
 use crate::agent::volume::pending_edits::{self, Outcome};
 use crate::api::{
-    ApiError, Attention, ConflictList, ErrorCode, FieldConflict, FieldValue, MapReply, MapRequest,
-    NameConflict, PendingEdit, PendingList, QuarantineList, QuarantinedRecord, Settled, Severity,
-    UnreadableRecord,
+    ApiError, ConflictList, ErrorCode, FieldConflict, FieldValue, MapReply, MapRequest,
+    NameConflict, PendingEdit, PendingList, ProblemKind, QuarantineList, QuarantinedRecord,
+    Settled, UnreadableRecord,
 };
 
 /// Most lines of one sort in a status; the commands list all.
@@ -102,65 +105,69 @@ async fn rename(
     Ok(settled(record, text))
 }
 
-/// What needs a person by the map's own account, for the status.
-pub(crate) fn attention(cx: &Context, view: &MapView) -> Vec<Attention> {
+/// The conflicts, quarantined records and pending edits, for the status.
+pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut say =
-        |texts: Vec<(Severity, String, String)>, list: &str| {
-            let more = texts.len().saturating_sub(MAX_LINES);
-            found.extend(texts.into_iter().take(MAX_LINES).map(|(severity, text, command)| {
-                Attention { severity, text, command: Some(command) }
-            }));
-            if more > 0 {
-                let text = format!("and {more} more of this kind");
-                let command = Some(list.to_owned());
-                found.push(Attention { severity: Severity::Warning, text, command });
-            }
-        };
+    let mut say = |mut all: Vec<Finding>, list: &str| {
+        if let Some(next) = all.get(MAX_LINES) {
+            let text = format!("and {} more of this kind", all.len() - MAX_LINES);
+            all[MAX_LINES] =
+                Finding::warning(next.id.kind.of_cluster(), text).command(list.to_owned());
+        }
+        found.extend(all.into_iter().take(MAX_LINES + 1));
+    };
     let list = conflicts(cx, view);
-    let warning = |text: String, command: String| (Severity::Warning, text, command);
-    let alarm = |text| (Severity::Critical, text, "flocker conflict ls".to_owned());
-    say(list.alarms.into_iter().map(alarm).collect(), "flocker conflict ls");
-    let field = |it: FieldConflict| {
-        let values: Vec<_> =
-            it.values.iter().map(|v| format!("{}: {}", v.number, v.text)).collect();
-        let what = format!("conflicting writes to the {} of {}", it.field, it.record);
-        let text = format!("{what}: {} (the first is used)", values.join(", "));
-        warning(text, format!("flocker conflict settle {} {} --to 1", it.record, it.field))
+    let alarm = |alarm: &std::sync::Arc<Alarm>| {
+        let id = ProblemKind::DuplicateStore.of_item(called(view, &alarm.key));
+        Finding::critical(id, alarm.to_string()).command("flocker conflict ls".to_owned())
+    };
+    say(view.alarms().iter().map(alarm).collect(), "flocker conflict ls");
+    let field = |FieldConflict { record, field, values }| {
+        let values: Vec<_> = values.iter().map(|v| format!("{}: {}", v.number, v.text)).collect();
+        let id = ProblemKind::FieldConflict.of_item(format!("{record} {field}"));
+        Finding::warning(id, format!("conflicting writes to the {field} of {record}"))
+            .reason(&format!("{} (the first is used)", values.join(", ")))
+            .command(format!("flocker conflict settle {record} {field} --to 1"))
     };
     say(list.fields.into_iter().map(field).collect(), "flocker conflict ls");
-    let name = |it: NameConflict| {
-        let text = format!("{} claims the name {}, which is already in use", it.record, it.wanted);
-        let renamed = !it.record.starts_with("node/");
-        let rename = || format!("flocker conflict rename {} NAME", it.record);
+    let name = |NameConflict { record, wanted }| {
+        let text = format!("{record} claims the name {wanted}, which is already in use");
+        let rename = format!("flocker conflict rename {record} NAME");
         // A node's name stays: it is the machine's.
-        warning(text, if renamed { rename() } else { "flocker node ls".to_owned() })
+        let command = if record.starts_with("node/") { "flocker node ls".into() } else { rename };
+        Finding::warning(ProblemKind::NameConflict.of_item(record), text).command(command)
     };
     say(list.names.into_iter().map(name).collect(), "flocker conflict ls");
-    let unreadable = |it: UnreadableRecord| {
-        let text = format!("{} cannot be read by this node's version: {}", it.record, it.why);
-        warning(text, "flocker version".to_owned())
+    let unreadable = |UnreadableRecord { record, why }| {
+        let text = format!("{record} cannot be read by this node's version");
+        let found = Finding::warning(ProblemKind::Unreadable.of_item(record), text);
+        found.reason(&why).command("flocker version".to_owned())
     };
-    say(list.unreadable.into_iter().map(unreadable).collect(), "flocker conflict ls");
-    let late = |it: QuarantinedRecord| {
-        let called = it.name.map(|name| format!(" ({name})")).unwrap_or_default();
-        let text = format!(
-            "{}{called} came from {} after a long absence and is quarantined",
-            it.record, it.from
-        );
-        warning(text, format!("flocker quarantine admit {}", it.record))
+    let value = |value: Unreadable| {
+        Finding::warning(ProblemKind::Unreadable.of_item(&value.subject), value.to_string())
+    };
+    let values = annotations::unreadable(view).into_iter().map(value);
+    say(values.chain(list.unreadable.into_iter().map(unreadable)).collect(), "flocker conflict ls");
+    let late = |QuarantinedRecord { record, name, from, .. }| {
+        let name = name.map(|name| format!(" ({name})")).unwrap_or_default();
+        let text =
+            format!("{record}{name} came from {from} after a long absence and is quarantined");
+        let command = format!("flocker quarantine admit {record}");
+        Finding::warning(ProblemKind::Quarantined.of_item(record), text).command(command)
     };
     let records = quarantine(cx, view).records;
     let volumes = records.into_iter().filter(|it| !it.record.starts_with("placement/"));
     say(volumes.map(late).collect(), "flocker quarantine ls");
-    let edit = |it: PendingEdit| {
-        let what = format!("edit {} of {} ({})", it.number, it.record, it.change);
-        let text = match (it.refused, it.master) {
-            (Some(why), _) => format!("{what} was rejected: {why}"),
-            (None, Some(master)) => format!("{what} is waiting for the volume's master, {master}"),
-            (None, None) => format!("{what} is waiting for the volume to have a master"),
+    let edit = |PendingEdit { number, record, change, refused, master, .. }| {
+        let state = match (refused, master) {
+            (Some(why), _) => format!("was rejected: {why}"),
+            (None, Some(master)) => format!("is waiting for the volume's master, {master}"),
+            (None, None) => "is waiting for the volume to have a master".to_owned(),
         };
-        warning(text, format!("flocker pending drop {}", it.number))
+        let id = ProblemKind::PendingEdit.of_node(&cx.name).item(number.to_string());
+        let found = Finding::warning(id, format!("edit {number} of {record} is not applied"));
+        let text = format!("edit {number} of {record} ({change}) {state}");
+        Finding { text, ..found.command(format!("flocker pending drop {number}")) }
     };
     say(pending(cx, view).edits.into_iter().map(edit).collect(), "flocker pending ls");
     found

@@ -4,68 +4,85 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flocker_base::Name;
+use futures_util::future::BoxFuture;
 
-use super::status::causes::{self, Fault, Finding, Problem};
-use super::{ensembles, lifecycle, notifications, placement, projects, reports, revisions, status};
+use super::status::causes::{self, Group};
+use super::{
+    conflicts, ensembles, image_copies, lifecycle, notifications, placement, projects, recovery,
+    reports, revisions, status,
+};
 use crate::agent::context::Context;
 use crate::agent::maintenance::node_removal;
 use crate::agent::state::backups;
-use crate::agent::state::lifecycle::Phase;
-use crate::api::{Liveness, ServiceState, Status, VolumeState};
+use crate::api::{Liveness, ServiceState, Status, StatusReport, Subject, VolumeState};
 
 /// What is wrong at one moment.
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<Group>,
     /// The nodes, volumes and services without a report, whose problems may be missing.
     pub(super) unknown: BTreeSet<Name>,
+    /// This node's name, if it reaches no majority. It cannot tell then whether the others are down.
+    pub(super) in_minority: Option<Name>,
 }
 
-pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
-    let sources = reports::gather(cx).await;
-    let (mut status, examined) = status::examine(&sources);
-    projects::add_published_ports(cx, &mut status);
-    node_removal::annotate_status(cx, &mut status);
-    let mut found: Vec<Finding> =
-        status.attention.drain(..).map(Finding::from).chain(examined).collect();
-    lifecycle::annotate_status(cx, &mut status);
-    found.extend(status.attention.drain(..).map(|entry| with_dependency(cx, entry.into())));
-    revisions::annotate_status(cx, &mut status);
-    placement::annotate_status(cx, &mut status);
-    status.attention.extend(backups::report::problems(&cx.map_view(), cx.clock.wall()));
-    found.extend(status.attention.drain(..).map(Finding::from));
-    ensembles::examine(cx, &mut status, &mut found);
-    found.extend(notifications::failures(&cx.map_view()));
-    found.extend(super::recovery::advice(&status, &found));
-    found.extend(super::image_copies::findings(cx));
-    let problems = causes::group(found);
-    status.attention = causes::entries(&problems);
-
-    let nodes = status.nodes.iter().filter(|node| {
-        node.liveness != Liveness::Removed && !sources.reports.contains_key(&node.store)
-    });
-    let volumes = status.volumes.iter().filter(|volume| volume.state == VolumeState::Unknown);
-    let services = status.services.iter().filter(|service| service.state == ServiceState::Unknown);
-    let names = nodes.map(|node| &node.name).chain(volumes.map(|volume| &volume.name));
-    let unknown = names.chain(services.map(|service| &service.name)).cloned().collect();
-    (status, Diagnosis { problems, unknown })
-}
-
-/// Makes a service that waits an effect of its dependency's failure.
-fn with_dependency(cx: &Context, found: Finding) -> Finding {
-    let name = found
-        .entry
-        .text
-        .strip_prefix("service ")
-        .and_then(|rest| Name::new(rest.split(' ').next()?).ok());
-    let view = cx.map_view();
-    let Some(service) = name.and_then(|name| view.service_named(&name)) else { return found };
-    let fault = Fault::Service(service.name.clone());
-    match cx.phase(&service.spec) {
-        Phase::Waiting(dependency) => {
-            found.fault(fault).caused_by([Fault::Service(dependency.service)])
+impl Diagnosis {
+    fn new(status: &Status, problems: Vec<Group>, mut unknown: BTreeSet<Name>) -> Self {
+        let live = status.nodes.iter().filter(|node| node.liveness == Liveness::Live).count();
+        let is_minority = live * 2 <= status.nodes.len();
+        // What a minority does not run may be running on the other side.
+        let volumes = status.volumes.iter().filter(|volume| {
+            volume.state == VolumeState::Unknown
+                || (is_minority && volume.state != VolumeState::Active)
+        });
+        unknown.extend(volumes.map(|volume| volume.name.clone()));
+        for service in &status.services {
+            let is_elsewhere = match &service.volume {
+                Some(volume) => unknown.contains(volume),
+                None => service.instances.is_empty(),
+            };
+            if service.state == ServiceState::Unknown || (is_minority && is_elsewhere) {
+                unknown.insert(service.name.clone());
+            }
         }
-        Phase::Exited(_) => found.fault(fault),
-        Phase::Active => found,
+        Self { problems, unknown, in_minority: is_minority.then(|| status.viewed_from.clone()) }
     }
+
+    /// Whether a report about the subject is missing.
+    pub(super) fn is_unknown(&self, subject: &Subject) -> bool {
+        let names = [&subject.node, &subject.peer, &subject.volume, &subject.service];
+        names.into_iter().flatten().any(|name| self.unknown.contains(name))
+    }
+}
+
+/// The status of the cluster, as this node sees it.
+pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> {
+    Box::pin(async move {
+        let (status, diagnosis) = diagnose(&cx).await;
+        StatusReport::new(status, causes::entries(&diagnosis.problems))
+    })
+}
+
+/// The status without its problems, and those.
+pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
+    let (sources, reported) = reports::gather(cx).await;
+    let (mut status, mut found) = status::examine(&sources, reported);
+    let view = cx.map_view();
+    projects::add_published_ports(cx, &mut status);
+    found.extend(conflicts::findings(cx, &view));
+    found.extend(cx.certificate.attention());
+    node_removal::examine(cx, &mut status, &mut found);
+    lifecycle::examine(cx, &mut status, &mut found);
+    revisions::examine(cx, &mut found);
+    placement::examine(cx, &mut found);
+    found.extend(backups::report::findings(&view, cx.clock.wall()));
+    ensembles::examine(cx, &mut status, &mut found);
+    found.extend(notifications::failures(&view));
+    found.extend(recovery::advice(&status, &found));
+    found.extend(image_copies::findings(cx));
+
+    let silent = status.nodes.iter().filter(|node| !sources.reports.contains_key(&node.store));
+    let silent = silent.map(|node| node.name.clone()).collect();
+    let diagnosis = Diagnosis::new(&status, causes::group(found), silent);
+    (status, diagnosis)
 }

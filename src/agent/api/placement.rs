@@ -23,6 +23,7 @@ use crate::agent::context::placement::{
 };
 use crate::agent::deploy::placing::Placer;
 use crate::agent::deploy::project::unit;
+use crate::agent::finding::{Finding, Kind};
 use crate::agent::migration::relief;
 use crate::agent::placement::eligibility::{refusals, standing};
 use crate::agent::placement::moves::{Cluster, Relocation};
@@ -30,9 +31,8 @@ use crate::agent::rpc::BalanceRequest;
 use crate::agent::service::stateless;
 use crate::agent::state::local_data;
 use crate::api::{
-    ApiError, Attention, ChangeKind, ChangedRecord, DeployReply, Destination, ErrorCode,
-    FieldChange, MoveRequest, PlacementReport, PlacementRequest, PlannedMove, Progress, Severity,
-    Status, StepState,
+    ApiError, ChangeKind, ChangedRecord, DeployReply, Destination, ErrorCode, FieldChange,
+    MoveRequest, PlacementReport, PlacementRequest, PlannedMove, Progress, StepState,
 };
 use crate::manifest::Deployment;
 
@@ -296,8 +296,8 @@ pub(super) fn explain(cx: &Context, service: &ServiceSpec) -> Vec<String> {
 }
 
 /// Warns of services on drained nodes, and of services and replicas on nodes that their constraints exclude.
-pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
-    let (view, mut warnings) = (cx.map_view(), Vec::new());
+pub(super) fn examine(cx: &Context, found: &mut Vec<Finding>) {
+    let view = cx.map_view();
     let mark_of = |store| view.node_marks(&store).availability;
     for node in view.nodes().filter(|it| mark_of(it.store) >= Availability::Drained && !it.removed)
     {
@@ -308,7 +308,8 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
         let (name, mark) = (&node.spec.name, mark_of(node.store));
         if count > 0 {
             let text = format!("node {name} is {mark}, and is still master of {count} volume(s)");
-            warnings.push((text, format!("flocker node drain {name} --dry-run")));
+            let incomplete = Finding::warning(Kind::DrainIncomplete.of_node(name), text);
+            found.push(incomplete.command(format!("flocker node drain {name} --dry-run")));
         }
     }
     for (service, rules) in ruled(&view).filter(|(_, it)| !it.constraints.is_empty()) {
@@ -325,12 +326,10 @@ pub(super) fn annotate_status(cx: &Context, status: &mut Status) {
                  {refusal}",
                 host.name
             );
-            warnings.push((text, format!("flocker service show {name}")));
+            let id = Kind::Misplaced.of_service(name).on(&cx.name_of(host.store()));
+            found.push(Finding::warning(id, text).command(format!("flocker service show {name}")));
         }
     }
-    let attention =
-        |(text, command)| Attention { severity: Severity::Warning, text, command: Some(command) };
-    status.attention.extend(warnings.into_iter().map(attention));
 }
 
 #[cfg(test)]

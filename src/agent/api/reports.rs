@@ -12,16 +12,17 @@ use flocker_gossip::membership::{self, Member};
 use flocker_replicate::VolumeProgress;
 use tokio::task::JoinSet;
 
-use super::conflicts;
-use super::status::Sources;
-use crate::agent::context::capabilities::release;
-use crate::agent::context::rpc_client::call_peer;
+use super::status::{Reported, Sources};
+use crate::agent::context::capabilities::{Capability, lacks, release};
+use crate::agent::context::rpc_client::{call_peer, query_peer};
 use crate::agent::context::takeover::{own_condition, volume_condition};
 use crate::agent::context::{Context, lookup};
+use crate::agent::finding::Finding;
 use crate::agent::rpc::{
-    CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request, TakeoverReport,
+    AddedRequest, CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request, TakeoverReport,
 };
 use crate::agent::service::stateless;
+use crate::agent::state::ingress::{closed_route, failed_order};
 use crate::agent::state::locks::Operation;
 use crate::agent::state::stateless::definition;
 use crate::api::{Liveness, NodeStatus, OperationStatus};
@@ -98,14 +99,15 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
     let (failing, failing_updates) = if after.is_none() { failing(cx) } else { Default::default() };
     let (no_control_link, no_data_link) = cx.health.peers.unreachable();
     let condition = own_condition(cx);
+    let texts = |all: &[(String, String)]| all.iter().map(|(_, text)| text.clone()).collect();
     Report {
         copies,
         instances,
         disk_full: condition.disk_full,
         closed_ports: cx.ingress.closed.list(),
         closed_links: cx.network.problem(),
-        closed_names: locked(&cx.ingress.certificates).trouble(&cx.map_view()),
-        acme_failures: locked(&cx.ingress.acme_failures).clone(),
+        closed_names: texts(&locked(&cx.ingress.certificates).trouble(&view)),
+        acme_failures: texts(&locked(&cx.ingress.acme_failures)),
         failing,
         failing_updates,
         docker_lost: cx.docker.lost(),
@@ -119,6 +121,26 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
         operations: operations(cx).into_iter().take(MAX_OPERATIONS).collect(),
         more_after,
     }
+}
+
+/// What is wrong with this node, and has no typed field in its report.
+pub(crate) fn own_findings(cx: &Context) -> Vec<Finding> {
+    let view = cx.map_view();
+    let node = cx.name_of(cx.me);
+    let mut found = cx.health.findings(&node);
+    for finding in &mut found {
+        finding.text = cx.with_names(&finding.text);
+        finding.summary = cx.with_names(&finding.summary);
+    }
+    let routes = locked(&cx.ingress.certificates).trouble(&view);
+    found.extend(
+        routes.iter().take(MAX_FAILING).map(|(route, text)| closed_route(&node, route, text)),
+    );
+    let orders = locked(&cx.ingress.acme_failures).clone();
+    found.extend(orders.iter().map(|(host, text)| failed_order(&node, host, text)));
+    let crashing = cx.health.crashes.findings(&view, &node, cx.now(), |spec| cx.is_active(spec));
+    found.extend(crashing.into_iter().take(MAX_FAILING));
+    found
 }
 
 /// What is wrong with a service on this node.
@@ -250,9 +272,9 @@ async fn add_branches(cx: &Arc<Context>, copies: &mut [CopyReport]) {
 }
 
 /// All that a status is made of, within its deadline.
-pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
+pub(super) async fn gather(cx: &Arc<Context>) -> (Sources, Reported) {
     let view = cx.map_view();
-    let (mut reports, own) = tokio::join!(peer_reports(cx), own_report(cx));
+    let ((mut reports, mut reported), own) = tokio::join!(peer_reports(cx), own_report(cx));
     let mut operations = operations(cx);
     for (peer, report) in &mut reports {
         let with_node = |it: OperationStatus| OperationStatus {
@@ -262,7 +284,8 @@ pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
         operations.extend(report.operations.drain(..).map(with_node));
     }
     reports.insert(cx.me, own);
-    Sources {
+    reported.insert(cx.me, own_findings(cx));
+    let sources = Sources {
         me: cx.me,
         at: cx.clock.wall(),
         cluster: cx.cluster,
@@ -275,11 +298,12 @@ pub(crate) async fn gather(cx: &Arc<Context>) -> Sources {
         trash: lookup::trashed_volumes(&view),
         services: view.services().map(|s| super::lifecycle::as_expected(cx, &s.spec)).collect(),
         routes: view.routes().map(|r| r.spec.clone()).collect(),
-        conflicts: conflicts::attention(cx, &view),
-        certificate: cx.certificate.attention(),
+        conflicts: Vec::new(),
+        certificate: Vec::new(),
         reports,
         operations,
-    }
+    };
+    (sources, reported)
 }
 
 /// What is under way on this node.
@@ -299,11 +323,12 @@ fn report_timeout(rtt: Duration, elapsed: Duration) -> Option<Duration> {
     Some(left.min(REPORT_DEADLINE + rtt * 2))
 }
 
-async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
+async fn peer_reports(cx: &Arc<Context>) -> (BTreeMap<StoreId, Report>, Reported) {
     let began = cx.now();
     let mut waiting = cx.live_peers().into_iter();
     let mut asked = JoinSet::new();
     let mut reports = BTreeMap::new();
+    let mut reported = Reported::new();
     loop {
         while asked.len() < ASKED_AT_ONCE
             && let Some(peer) = waiting.next()
@@ -314,17 +339,29 @@ async fn peer_reports(cx: &Arc<Context>) -> BTreeMap<StoreId, Report> {
             asked.spawn(async move { (peer, report_of(&cx, peer, within).await) });
         }
         match asked.join_next().await {
-            None => return reports,
-            Some(Ok((peer, report))) => drop(report.map(|report| reports.insert(peer, report))),
+            None => return (reports, reported),
+            Some(Ok((_, None))) => {}
+            Some(Ok((peer, Some((report, findings))))) => {
+                reports.insert(peer, report);
+                reported.extend(findings.map(|findings| (peer, findings)));
+            }
             Some(Err(error)) => tracing::warn!(%error, "a report request was interrupted"),
         }
     }
 }
 
-/// What a peer reports, as much of it as comes in time.
-pub(super) async fn report_of(cx: &Context, peer: StoreId, within: Duration) -> Option<Report> {
+/// What a peer reports, as much of it as comes in time. Older releases send no findings.
+pub(super) async fn report_of(
+    cx: &Context,
+    peer: StoreId,
+    within: Duration,
+) -> Option<(Report, Option<Vec<Finding>>)> {
     let began = cx.now();
-    let mut whole: Option<Report> = None;
+    let (mut whole, findings): (Option<Report>, _) = if lacks(cx, peer, Capability::Findings) {
+        (None, None)
+    } else {
+        query_peer(cx, peer, &AddedRequest::ReportWithFindings, within).await?
+    };
     loop {
         let request = match whole.as_ref().map(|report| report.more_after) {
             None => Request::Report,
@@ -345,10 +382,9 @@ pub(super) async fn report_of(cx: &Context, peer: StoreId, within: Duration) -> 
             }
         }
     }
-    if let Some(report) = &mut whole {
-        report.copies.sort_by_key(|copy| copy.volume);
-    }
-    whole
+    let mut report = whole?;
+    report.copies.sort_by_key(|copy| copy.volume);
+    Some((report, findings))
 }
 
 fn nodes(cx: &Context) -> Vec<NodeStatus> {
@@ -438,7 +474,7 @@ mod tests {
         let lock = there.locks.acquire(VolumeId::from_bytes([1; 16]), text.clone(), there.now());
         lock.as_ref().expect("it is free").set_step("copying");
         let operations = eventually("the peer reports in time", async || {
-            Some(gather(here).await.operations).filter(|it| !it.is_empty())
+            Some(gather(here).await.0.operations).filter(|it| !it.is_empty())
         });
         let found: Vec<_> =
             operations.await.into_iter().map(|it| (it.id, it.text, it.step)).collect();

@@ -14,12 +14,14 @@ mod instances;
 mod problems;
 mod space;
 
+use super::legacy;
+use crate::agent::finding::{Finding, Kind};
 use crate::agent::rpc::{CopyReport, InstanceReport, Report};
 use crate::api::{
-    Attention, BranchStatus, ClusterStatus, Liveness, NodeStatus, OperationStatus, ReplicaStatus,
-    RouteStatus, ServiceState, ServiceStatus, Status, TrashStatus, VolumeState, VolumeStatus,
+    Attention, BranchStatus, ClusterStatus, Liveness, NodeStatus, OperationStatus, ProblemId,
+    ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Status, StatusReport, TrashStatus,
+    VolumeState, VolumeStatus,
 };
-use causes::{Fault, Finding};
 use failover::can_fail_over;
 pub(super) use space::space_used;
 
@@ -55,12 +57,20 @@ pub struct Sources {
 /// Makes the document.
 #[must_use]
 pub fn build(sources: &Sources) -> Status {
-    let (status, findings) = examine(sources);
-    Status { attention: causes::entries(&causes::group(findings)), ..status }
+    let (status, mut findings) = examine(sources, BTreeMap::new());
+    for Attention { severity, text, command } in
+        sources.conflicts.iter().chain(&sources.certificate).cloned()
+    {
+        findings.push(Finding::new(Kind::Unknown.of_cluster(), severity, text).command(command));
+    }
+    StatusReport::new(status, causes::entries(&causes::group(findings))).status
 }
 
+/// What each node has found wrong with itself. Nodes of older releases are missing.
+pub(super) type Reported = BTreeMap<StoreId, Vec<Finding>>;
+
 /// The document without its problems, and what they are made of.
-pub(super) fn examine(sources: &Sources) -> (Status, Vec<Finding>) {
+pub(super) fn examine(sources: &Sources, mut reported: Reported) -> (Status, Vec<Finding>) {
     let (volumes, at_risk): (Vec<VolumeStatus>, Vec<Option<Finding>>) =
         sources.volumes.iter().map(|(v, p)| volume_status(sources, v, p.as_ref())).unzip();
     let services: Vec<ServiceStatus> =
@@ -80,7 +90,11 @@ pub(super) fn examine(sources: &Sources) -> (Status, Vec<Finding>) {
         .collect();
     let here = sources.nodes.iter().filter(|n| n.liveness != Liveness::Removed);
     let silent = here.map(|n| n.store).any(|store| !sources.has_told_all(store));
-    let findings = problems::all(sources, &volumes, &services, at_risk);
+    let mut findings = problems::all(sources, &volumes, &services, at_risk);
+    for (store, report) in &sources.reports {
+        let from_text = || legacy::node_findings(&sources.name(*store), report);
+        findings.extend(reported.remove(store).unwrap_or_else(from_text));
+    }
     let status = Status {
         viewed_from: sources.name(sources.me),
         at: sources.at,
@@ -99,20 +113,20 @@ pub(super) fn examine(sources: &Sources) -> (Status, Vec<Finding>) {
 
 impl Sources {
     /// The nodes that are down among those that `counts` accepts, the latest failure first.
-    fn down(&self, counts: impl Fn(&NodeStatus) -> bool) -> Vec<Fault> {
+    fn down(&self, counts: impl Fn(&NodeStatus) -> bool) -> Vec<ProblemId> {
         let is_down =
             |node: &&NodeStatus| matches!(node.liveness, Liveness::Suspected | Liveness::Unknown);
         let mut nodes: Vec<_> =
             self.nodes.iter().filter(is_down).filter(|node| counts(node)).collect();
         nodes.sort_by_key(|node| node.suspected_for_ms.unwrap_or(u64::MAX));
-        nodes.iter().map(|node| Fault::NodeDown(node.name.clone())).collect()
+        nodes.iter().map(|node| Kind::NodeDown.of_node(&node.name)).collect()
     }
 
     /// The faults that would keep these nodes from voting or taking over.
-    fn obstacles(&self, stores: &[StoreId]) -> Vec<Fault> {
+    fn obstacles(&self, stores: &[StoreId]) -> Vec<ProblemId> {
         let mut faults = self.down(|node| stores.contains(&node.store));
-        for fault in [Fault::DiskFull, Fault::DockerDown] {
-            faults.extend(stores.iter().map(|store| fault(self.name(*store))));
+        for kind in [Kind::DiskFull, Kind::DockerDown] {
+            faults.extend(stores.iter().map(|store| kind.of_node(&self.name(*store))));
         }
         faults
     }
@@ -199,8 +213,9 @@ fn volume_status(
         fails_over.as_ref().err().filter(|it| it.is_fault && state == VolumeState::Active);
     let at_risk = at_risk.map(|blocked| {
         let predicate = format!("cannot fail over: {}", blocked.why);
-        Finding::warning(format!("volume {} {predicate}", volume.name))
-            .plural(&volume.name, predicate)
+        let text = format!("volume {} {predicate}", volume.name);
+        Finding::warning(Kind::NoFailover.of_volume(&volume.name), text)
+            .plural(predicate)
             .caused_by(sources.obstacles(&blocked.nodes))
     });
     let status = VolumeStatus {

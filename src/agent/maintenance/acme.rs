@@ -103,10 +103,11 @@ impl Schedule {
         }
     }
 
-    fn failures(&self, now: BootTime) -> Vec<String> {
+    fn failures(&self, now: BootTime) -> Vec<(String, String)> {
         let failure = |(host, it): (&String, &Attempts)| {
             let minutes = it.next.saturating_since(now).as_secs().div_ceil(60);
-            Some(format!("{host} (next attempt in {minutes} min): {}", it.error.as_ref()?))
+            let text = format!("{host} (next attempt in {minutes} min): {}", it.error.as_ref()?);
+            Some((host.clone(), text))
         };
         self.hosts.iter().filter_map(failure).take(MAX_REPORTED).collect()
     }
@@ -236,7 +237,10 @@ mod tests {
         assert_eq!(schedule.next(ACCOUNT, &due, at(3)).as_deref(), Some("a"));
         schedule.record("a", Some("refused".to_owned()));
         assert_eq!(schedule.next(ACCOUNT, &due, at(4)).as_deref(), Some("b"));
-        assert_eq!(schedule.failures(at(4)), ["a (next attempt in 2 min): refused"]);
+        assert_eq!(
+            schedule.failures(at(4)),
+            [("a".into(), "a (next attempt in 2 min): refused".into())]
+        );
         let again = WallTime::from_millis(2);
         assert_eq!(schedule.next(again, &due, at(5)), None);
         assert_eq!(schedule.next(again, &due, at(8)).as_deref(), Some("a"));

@@ -11,7 +11,6 @@ use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
-use crate::agent::state::health::DISK_FAULT;
 use crate::task::spawn_blocking;
 
 /// Time between two writes that show whether the disk works.
@@ -36,7 +35,7 @@ impl DiskProbe {
             Err(error) => {
                 self.failures += 1;
                 if self.failures >= MAX_FAILURES {
-                    return Some(format!("{DISK_FAULT} is not writable: {error}"));
+                    return Some(format!("its volume disk is not writable: {error}"));
                 }
             }
         }
@@ -61,7 +60,7 @@ pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Res
             wrote = &mut writing => wrote,
             () = tokio::time::sleep(PROBE_TIMEOUT) => {
                 let seconds = PROBE_TIMEOUT.as_secs();
-                let why = format!("{DISK_FAULT} has not completed a write for {seconds} s");
+                let why = format!("its volume disk has not completed a write for {seconds} s");
                 note(&cx, Some(why));
                 // Another one would hang as well.
                 tokio::select! {

@@ -14,9 +14,10 @@ use flocker_quic::Peers;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::agent::finding::{Finding, Kind};
 use crate::agent::migration::evacuate;
 use crate::agent::node::removed::{Refused, is_removed};
-use crate::api::{Attention, Liveness, Severity, Status};
+use crate::api::{Liveness, Status};
 
 /// The longest time between two looks: gossip may bring a removed node's addresses back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -142,7 +143,7 @@ async fn wind_down(cx: &Arc<Context>) {
 }
 
 /// Leaves removed nodes out of the status, and says of this one that it was removed before all else.
-pub(crate) fn annotate_status(cx: &Context, status: &mut Status) {
+pub(crate) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
     status.nodes.retain(|n| n.liveness != Liveness::Removed || n.is_self);
     if cx.removed.is_set() {
         let text = format!(
@@ -150,6 +151,6 @@ pub(crate) fn annotate_status(cx: &Context, status: &mut Status) {
              is kept; to reuse the machine, move its state directory away and join as a new node",
             cx.name
         );
-        status.attention.insert(0, Attention { severity: Severity::Critical, text, command: None });
+        found.insert(0, Finding::critical(Kind::NodeRemoved.of_node(&cx.name), text));
     }
 }

@@ -17,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 use super::external_ca;
 use super::state_dir::StateDir;
 use crate::agent::config::{OutsideFiles, UpOptions};
-use crate::api::{Attention, Severity};
+use crate::agent::finding::{Finding, Kind};
+use crate::api::Severity;
 use crate::task::spawn_blocking;
 
 /// A certificate that could not be renewed and has less than this left is a danger.
@@ -163,7 +164,7 @@ impl Certificate {
     }
 
     /// What a person has to know of it.
-    pub(crate) fn attention(&self) -> Vec<Attention> {
+    pub(crate) fn attention(&self) -> Vec<Finding> {
         let state = locked(&self.state);
         let now = self.clock.wall();
         let (own, authority) = (state.identity.validity(), state.identity.authority().validity());
@@ -206,7 +207,7 @@ fn notes(
     authority: &Validity,
     now: WallTime,
     problem: Option<&str>,
-) -> Vec<Attention> {
+) -> Vec<Finding> {
     let mut notes = Vec::new();
     let left = own.left(now);
     if let Some(why) = problem {
@@ -225,14 +226,14 @@ fn notes(
              new cluster before then",
             ends(left, "nodes refuse new connections from each other")
         );
-        notes.push(note(severity, text));
+        notes.push(Finding::new(Kind::AuthorityExpiring.of_cluster(), severity, text));
     }
     notes
 }
 
 /// What is said of a certificate whose end is near and that only the operator can renew: in the
 /// last quarter of its life, and no more than a month before.
-fn outside_note(own: &Validity, now: WallTime) -> Option<Attention> {
+fn outside_note(own: &Validity, now: WallTime) -> Option<Finding> {
     let (left, life) = (own.left(now), own.until.saturating_since(own.from));
     if left >= (life / 4).min(DANGER) {
         return None;
@@ -255,8 +256,8 @@ fn ends(left: Duration, then: &str) -> String {
     }
 }
 
-fn note(severity: Severity, text: String) -> Attention {
-    Attention { severity, text, command: None }
+fn note(severity: Severity, text: String) -> Finding {
+    Finding::new(Kind::NodeCertificate.of_cluster(), severity, text)
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ impl Certificates {
     }
 
     /// Why clients of some names are turned away here, a sentence each.
-    pub(crate) fn trouble(&self, view: &MapView) -> Vec<String> {
+    pub(crate) fn trouble(&self, view: &MapView) -> Vec<(String, String)> {
         let trouble = |(key, name): (&RouteKey, &SecretName)| match self.0.get(name) {
             Some(Read { outcome: Ok(own), .. }) if own.suits(key) => None,
             Some(Read { outcome: Ok(_), .. }) => {
@@ -89,7 +89,8 @@ impl Certificates {
             None => Some(format!("{key}: there is no secret {name}")),
         };
         let routes = view.routes().map(|route| &route.spec);
-        routes.filter_map(|it| trouble((&it.key, it.certificate.as_ref()?))).collect()
+        let secured = routes.filter_map(|route| Some((&route.key, route.certificate.as_ref()?)));
+        secured.filter_map(|route| Some((route.0.to_string(), trouble(route)?))).collect()
     }
 }
 

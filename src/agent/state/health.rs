@@ -2,15 +2,16 @@
 
 use std::sync::Mutex;
 
+use flocker_base::Name;
 use flocker_base::sync::locked;
 
 use super::abstentions::Abstentions;
+use super::crashes::CrashHistory;
 use super::oom::OomKills;
 use super::peers::PeerHealth;
 use super::space::Measurements;
-
-/// How the fault of a failed disk begins, in every release. A report has no other sign of it.
-pub(crate) const DISK_FAULT: &str = "its volume disk";
+use crate::agent::finding::{Finding, Kind};
+use crate::api::Severity;
 
 /// The latest results of the health checks.
 #[derive(Debug, Default)]
@@ -28,6 +29,7 @@ pub(crate) struct NodeHealth {
     pub(crate) peers: PeerHealth,
     pub(crate) space: Measurements,
     pub(crate) oom_kills: OomKills,
+    pub(crate) crashes: CrashHistory,
 }
 
 impl NodeHealth {
@@ -41,10 +43,25 @@ impl NodeHealth {
         [&self.disk, &self.clock].into_iter().find_map(|fault| locked(fault).clone())
     }
 
-    /// What a person has to know of it, the worst first.
+    /// What the checks have found, the worst first.
+    fn faults(&self) -> impl Iterator<Item = (Kind, String)> {
+        let all = [
+            (Kind::DiskFailed, &self.disk),
+            (Kind::ClockDrift, &self.clock),
+            (Kind::PoolUnreserved, &self.unreserved),
+            (Kind::PoolDegraded, &self.trouble),
+            (Kind::ClockOffset, &self.clock_offset),
+        ];
+        all.into_iter().filter_map(|(kind, fault)| Some((kind, locked(fault).clone()?)))
+    }
+
+    pub(crate) fn findings(&self, node: &Name) -> Vec<Finding> {
+        self.faults().map(|(kind, why)| finding(kind, node, &why)).collect()
+    }
+
+    /// All faults in one text, for peers of older releases.
     pub(crate) fn complaint(&self) -> Option<String> {
-        let all = [&self.disk, &self.clock, &self.unreserved, &self.trouble, &self.clock_offset];
-        let said: Vec<String> = all.into_iter().filter_map(|one| locked(one).clone()).collect();
+        let said: Vec<String> = self.faults().map(|(_, why)| why).collect();
         (!said.is_empty()).then(|| said.join("; "))
     }
 
@@ -57,6 +74,12 @@ impl NodeHealth {
         let before = std::mem::replace(&mut *locked(&self.disk), dead);
         before.is_some() != self.is_disk_dead()
     }
+}
+
+/// A fault of a node's disk or clock. Only a disk that takes no writes is critical.
+pub(crate) fn finding(kind: Kind, node: &Name, why: &str) -> Finding {
+    let severity = if kind == Kind::DiskFailed { Severity::Critical } else { Severity::Warning };
+    Finding::new(kind.of_node(node), severity, format!("node {node}: {why}"))
 }
 
 #[cfg(test)]

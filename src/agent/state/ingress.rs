@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use flocker_base::Name;
 use flocker_base::sync::locked;
 
+use crate::agent::finding::{Finding, Kind};
 use crate::agent::routing::acme::Acme;
 use crate::agent::routing::certificates::Certificates;
 
@@ -17,7 +19,19 @@ pub(crate) struct IngressState {
     /// The account and the certificates of automatic HTTPS, as the proxy last got them.
     pub(crate) acme: Mutex<Acme>,
     /// The hosts for which this node failed to obtain a certificate, each with the reason.
-    pub(crate) acme_failures: Mutex<Vec<String>>,
+    pub(crate) acme_failures: Mutex<Vec<(String, String)>>,
+}
+
+/// A route whose certificate a node cannot use. `text` names the route and the reason.
+pub(crate) fn closed_route(node: &Name, route: &str, text: &str) -> Finding {
+    let id = Kind::RouteCertificate.of_node(node).item(route);
+    Finding::warning(id, format!("node {node} rejects clients of {text}"))
+}
+
+/// A host for which a node cannot obtain a certificate. `text` names the host and the reason.
+pub(crate) fn failed_order(node: &Name, host: &str, text: &str) -> Finding {
+    let id = Kind::CertificateOrder.of_node(node).item(host);
+    Finding::warning(id, format!("node {node} cannot obtain a certificate for {text}"))
 }
 
 /// Why this node does not listen where routes and published ports want it to.

@@ -36,15 +36,16 @@ impl OomKills {
     /// Why a service ended that nobody stopped.
     pub(crate) fn explain(&self, how: Ended, now: BootTime) -> String {
         self.sample(now);
-        self.describe(how, now)
+        let cause = if self.has_caused(how, now) { " (out of memory)" } else { "" };
+        format!("it ended unexpectedly: {how}{cause}")
     }
 
-    fn describe(&self, how: Ended, now: BootTime) -> String {
+    /// Whether an exit was a kill for memory, as of the last sample.
+    pub(crate) fn has_caused(&self, how: Ended, now: BootTime) -> bool {
         // A shell exits with 128 plus the signal that killed its command.
         let was_killed = how == Ended::Signal(SIGKILL) || how == Ended::Code(128 + SIGKILL);
         let is_recent = locked(&self.0).1.is_some_and(|at| now.saturating_since(at) <= RECENT);
-        let cause = if was_killed && is_recent { " (out of memory)" } else { "" };
-        format!("it ended unexpectedly: {how}{cause}")
+        was_killed && is_recent
     }
 }
 
@@ -55,7 +56,7 @@ mod tests {
     #[test]
     fn only_a_sigkill_just_after_the_counter_rose_is_out_of_memory() {
         let (kills, at) = (OomKills::default(), BootTime::from_millis);
-        let is_oom = |how, now| kills.describe(how, at(now)).contains("out of memory");
+        let is_oom = |how, now| kills.has_caused(how, at(now));
         kills.record("pgfault 7\noom_kill 4\n", at(0));
         assert!(!is_oom(Ended::Signal(9), 0), "kills before the agent started");
         kills.record("oom_kill 5\n", at(5_000));

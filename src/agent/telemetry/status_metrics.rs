@@ -12,13 +12,13 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::metrics::{Labelled, family};
 use crate::agent::context::Context;
-use crate::api::{Liveness, PoolStatus, ServiceState, Severity, SpaceUsed, Status};
+use crate::api::{Liveness, PoolStatus, ServiceState, Severity, SpaceUsed, Status, StatusReport};
 
 /// A status asks every peer, so scrapes within this time share one.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
 /// Builds the status of the mesh.
-pub(crate) type StatusSource = fn(Arc<Context>) -> BoxFuture<'static, Status>;
+pub(crate) type StatusSource = fn(Arc<Context>) -> BoxFuture<'static, StatusReport>;
 
 /// The most recent status.
 #[derive(Debug)]
@@ -45,17 +45,20 @@ impl StatusCache {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct StatusMetrics(Arc<Status>);
+pub(super) struct StatusMetrics(Arc<StatusReport>);
 
 impl Collector for StatusMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Status { nodes, volumes, services, .. } = &*self.0;
+        let Status { nodes, volumes, services, .. } = &self.0.status;
         let flag =
             |label, name: &str, is_set: bool| (vec![(label, name.to_owned())], u64::from(is_set));
         let problems = [(Severity::Critical, "critical"), (Severity::Warning, "warning")].map(
             |(severity, name)| {
-                let count =
-                    self.0.problems().map(|(cause, _)| u64::from(cause.severity == severity)).sum();
+                let count = self
+                    .0
+                    .causes()
+                    .map(|(cause, _)| u64::from(cause.entry.severity == severity))
+                    .sum();
                 (vec![("severity", name.to_owned())], count)
             },
         );
@@ -83,7 +86,7 @@ impl Collector for StatusMetrics {
             ),
             ("flocker_node_live", "Whether this node considers the node live", nodes.collect()),
         ];
-        for (name, help, values) in families.iter().chain(&space(&self.0)) {
+        for (name, help, values) in families.iter().chain(&space(&self.0.status)) {
             let gauges = values.iter().map(|(labels, value)| (labels, ConstGauge::new(*value)));
             family(&mut encoder, name, help, gauges)?;
         }
@@ -149,7 +152,7 @@ mod tests {
         *locked(&node.cx.health.space.pool) = Some(pool);
         locked(&node.cx.health.space.volumes).insert(node.volume("data").id, space);
         let mut registry = Registry::default();
-        let status = node.api.status().await.expect("a status");
+        let status = node.api.status_report().await.expect("a status");
         registry.register_collector(Box::new(StatusMetrics(Arc::new(status))));
         let mut shown = String::new();
         text::encode(&mut shown, &registry).expect("encodes");

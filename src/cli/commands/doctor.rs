@@ -16,7 +16,7 @@ mod machine;
 use super::{Context, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::client::Client;
 use crate::api::{
-    ApiError, Envelope, ErrorCode, HttpsRequest, Liveness, NodeStatus, Schema, Status,
+    ApiError, Envelope, ErrorCode, HttpsRequest, Liveness, NodeStatus, Schema, StatusReport,
 };
 use crate::cli::args::remote::Doctor;
 use crate::cli::output::{self, Ended};
@@ -79,7 +79,8 @@ pub(in crate::cli) async fn run(context: &Context, args: &Doctor) -> Result<(), 
 }
 
 async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
-    let status = context.client(READING).status().await;
+    let report = context.client(READING).status_report().await;
+    let status = report.clone().map(|report| report.status);
     let has_backups = status.is_ok()
         && context.client(READING).backups().await.is_ok_and(|backups| backups.enabled);
     let has_https = status.is_ok()
@@ -91,7 +92,7 @@ async fn of_this_machine(context: &Context, with_cluster: bool) -> Report {
     let facts = Box::pin(machine::inspect(&status, has_backups, has_https)).await;
     let findings = findings::of_machine(&facts);
     let mut sections = vec![Section { subject: "this machine".to_owned(), findings }];
-    if let Some(status) = status.ok().filter(|_| with_cluster) {
+    if let Some(status) = report.ok().filter(|_| with_cluster) {
         let status = after_probes(&context.client(READING), status).await;
         sections
             .push(Section { subject: "cluster".into(), findings: findings::of_cluster(&status) });
@@ -114,8 +115,9 @@ async fn of_nodes(nodes: &Nodes) -> Report {
         sections.push(Section { subject: host.to_string(), findings });
         if let Some(session) = session.filter(|_| status.is_none()) {
             let client = remote::client(&session, READING);
-            let is_ours = |it: &Status| nodes.cluster.is_none_or(|id| id == it.cluster.id);
-            if let Some(seen) = client.status().await.ok().filter(is_ours) {
+            let is_ours =
+                |seen: &StatusReport| nodes.cluster.is_none_or(|id| id == seen.status.cluster.id);
+            if let Some(seen) = client.status_report().await.ok().filter(is_ours) {
                 status = Some(after_probes(&client, seen).await);
             }
         }
@@ -126,17 +128,18 @@ async fn of_nodes(nodes: &Nodes) -> Report {
 }
 
 /// A node that shares no volume is probed only after a status request, so its result takes a second one.
-async fn after_probes(client: &Client, status: Status) -> Status {
+async fn after_probes(client: &Client, report: StatusReport) -> StatusReport {
+    let status = &report.status;
     let is_probed = |node: &NodeStatus| {
         let mut shared = status.volumes.iter().filter(|it| it.replicas.len() > 1);
         shared.any(|it| it.replicas.iter().any(|replica| replica.node == node.name))
     };
     let live = status.nodes.iter().filter(|it| it.liveness == Liveness::Live && !it.witness);
     if live.clone().count() < 2 || live.clone().all(is_probed) {
-        return status;
+        return report;
     }
     tokio::time::sleep(PROBING).await;
-    client.status().await.unwrap_or(status)
+    client.status_report().await.unwrap_or(report)
 }
 
 /// The findings of this `flocker` program on the machine.

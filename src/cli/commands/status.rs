@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use super::{Context, NOTHING_CHANGED, READING, unless_interrupted};
-use crate::api::{ApiError, ErrorCode, Status};
+use crate::api::{ApiError, ErrorCode, StatusReport};
 use crate::cli::output::{self, Ended};
 use crate::cli::{args, error};
 use crate::render;
@@ -25,8 +25,8 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
         };
     }
     let client = context.client(READING);
-    let status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
-    let needed = status.problems().count();
+    let status = unless_interrupted(client.status_report(), NOTHING_CHANGED).await?;
+    let needed = status.causes().count();
     show(context, args, status, "").await?;
     if args.check && needed > 0 {
         let text = if needed == 1 { "1 problem needs" } else { &format!("{needed} problems need") };
@@ -40,7 +40,7 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
 async fn watch(context: &Context, args: &args::Status) -> Result<(), Ended> {
     let before = if io::stdout().is_terminal() { CLEAR } else { "\n" };
     loop {
-        match context.client(READING).status().await {
+        match context.client(READING).status_report().await {
             Ok(status) => show(context, args, status, before).await?,
             Err(error) => {
                 output::note(&error::line(&error, context.json()));
@@ -55,19 +55,19 @@ async fn watch(context: &Context, args: &args::Status) -> Result<(), Ended> {
 async fn show(
     context: &Context,
     args: &args::Status,
-    status: Status,
+    mut report: StatusReport,
     before: &str,
 ) -> Result<(), Ended> {
-    let status = match (&args.node, &args.region) {
-        (None, None) => status,
+    report.status = match (&args.node, &args.region) {
+        (None, None) => report.status,
         (node, region) => {
-            render::only(status, node.as_ref(), region.as_ref()).ok_or_else(|| {
+            render::only(report.status, node.as_ref(), region.as_ref()).ok_or_else(|| {
                 ApiError::not_found("no node matches").hint("'flocker node ls' lists the nodes")
             })?
         }
     };
     if context.json() {
-        return output::document(status);
+        return output::document(report);
     }
     if context.quiet() {
         return Ok(());
@@ -80,12 +80,12 @@ async fn show(
     backups.repositories.retain(|row| {
         row.volume
             .as_ref()
-            .is_none_or(|name| status.volumes.iter().any(|volume| volume.name == *name))
+            .is_none_or(|name| report.status.volumes.iter().any(|volume| volume.name == *name))
     });
-    let whole = render::status_with(&status, &render::backups::section(&backups, &style), &style);
+    let whole = render::status_with(&report, &render::backups::section(&backups, &style), &style);
     let is_too_long = rows.is_some_and(|rows| whole.lines().count() > rows);
     let text = if args.summary || (is_too_long && !args.all && !is_filtered && !style.wide) {
-        render::summary(&status, &style, rows.unwrap_or(DEFAULT_ROWS))
+        render::summary_of(&report, &style, rows.unwrap_or(DEFAULT_ROWS))
     } else {
         whole
     };

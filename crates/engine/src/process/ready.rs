@@ -16,7 +16,7 @@ use super::{Inner, ProcessEngine};
 use crate::docker::exec::{self, Failure};
 use crate::health::{self, Course, Health};
 use crate::watch::Running;
-use crate::{CHECK_FAILED, CheckState, EngineError, readiness};
+use crate::{CheckState, EngineError, readiness};
 
 /// What is kept of the words of a test.
 const LAST_WORDS: usize = 400;
@@ -166,7 +166,7 @@ async fn run(inner: &Inner, running: &Running, check: &HealthCheck) -> Option<Re
     match exec::check(&docker.socket, &place, &command, check.timeout, &mut said).await {
         Ok(()) => Some(Ok(())),
         Err(Failure::Command(how)) => {
-            Some(Err(format!("{CHECK_FAILED} ({how}){}", said.last_line())))
+            Some(Err(format!("its health check failed ({how}){}", said.last_line())))
         }
         Err(Failure::Docker(why)) => {
             tracing::debug!(service = %running.record.launch.name, why, "cannot run the health check");

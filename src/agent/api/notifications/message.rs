@@ -1,5 +1,5 @@
 //! Words a notification for each kind of receiver. A problem's text reaches no header and no markup of the
-//! receiver's, and loses the parts that may hold a password. Pure.
+//! receiver's. Only summaries are sent, because a whole text may quote a password. Pure.
 
 use flocker_base::{ClusterId, Name, WallTime};
 use http::Request;
@@ -8,9 +8,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::address::Address;
-use crate::agent::api::status::causes::{Fault, Problem};
+use super::alert::Alert;
+use crate::agent::api::status::causes::Group;
+use crate::agent::finding::{Finding, Kind};
 use crate::api::{ReceiverKind, Severity};
-use crate::engine::CHECK_FAILED;
 
 /// Together these keep a message within ntfy's 4,096 bytes.
 const MAX_LINE_BYTES: usize = 500;
@@ -29,47 +30,46 @@ pub(super) enum State {
 #[derive(Clone, Debug)]
 pub(super) struct Message {
     pub(super) state: State,
-    pub(super) fault: Fault,
-    pub(super) severity: Severity,
+    pub(super) alert: Alert,
     pub(super) text: String,
     effects: Vec<String>,
     command: Option<String>,
 }
 
 impl Message {
-    pub(super) fn new(state: State, fault: Fault, severity: Severity, text: &str) -> Self {
-        Self { state, fault, severity, text: line(text), effects: Vec::new(), command: None }
+    fn new(state: State, alert: Alert, text: &str) -> Self {
+        let alert = Alert { text: line(&alert.text), is_confirmed: false, ..alert };
+        Self { state, alert, text: line(text), effects: Vec::new(), command: None }
     }
 
     pub(super) fn test() -> Self {
-        Self::new(
-            State::Test,
-            Fault::Other(String::new()),
-            Severity::Warning,
-            "notifications reach this receiver",
-        )
+        let text = "notifications reach this receiver";
+        let finding = Finding::warning(Kind::Unknown.of_cluster(), text.to_owned());
+        Self::new(State::Test, Alert::new(&finding, None), text)
     }
 
-    pub(super) fn firing(problem: &Problem) -> Self {
-        let Problem { fault, entry, effects: all, .. } = problem;
-        let mut effects: Vec<_> =
-            all.iter().take(MAX_EFFECTS).map(|effect| line(&effect.text)).collect();
+    pub(super) fn firing(problem: &Group, unconfirmed: Option<&Alert>) -> Self {
+        let cause = &problem.cause;
+        let all = problem.summaries();
+        let mut effects: Vec<_> = all.iter().take(MAX_EFFECTS).map(|effect| line(effect)).collect();
         effects.extend(
             (all.len() > MAX_EFFECTS).then(|| format!("and {} more", all.len() - MAX_EFFECTS)),
         );
         // A message is read later, when a promotion may no longer be right.
+        let command = cause.command.as_deref().filter(|_| cause.id.kind != Kind::NoMaster);
         let command =
-            entry.command.as_deref().filter(|_| !matches!(fault, Fault::NoMaster(_))).map(line);
-        Self {
-            effects,
-            command,
-            ..Self::new(State::Firing, fault.clone(), entry.severity, &entry.text)
-        }
+            command.or((cause.text != cause.summary).then_some("flocker status")).map(line);
+        let alert = Alert::new(cause, unconfirmed);
+        Self { effects, command, ..Self::new(State::Firing, alert, &cause.summary) }
     }
 
-    /// The same for the beginning and the end of a problem.
-    pub(super) fn id(&self) -> String {
-        format!("{:.16}", blake3::hash(json!(self.fault).to_string().as_bytes()).to_hex().as_str())
+    pub(super) fn resolved(alert: &Alert) -> Self {
+        Self::new(State::Resolved, alert.clone(), &alert.resolution())
+    }
+
+    /// The record that remains once the receiver has confirmed this message.
+    pub(super) fn confirmed(&self) -> Option<Alert> {
+        (self.state == State::Firing).then(|| Alert { is_confirmed: true, ..self.alert.clone() })
     }
 
     pub(super) fn request(
@@ -80,7 +80,7 @@ impl Message {
         node: &Name,
         at: WallTime,
     ) -> http::Result<Request<String>> {
-        let (word, priority) = match (self.state, self.severity) {
+        let (word, priority) = match (self.state, self.alert.severity) {
             (State::Firing, Severity::Critical) => ("Critical", "urgent"),
             (State::Firing, Severity::Warning) => ("Warning", "high"),
             (State::Resolved, _) => ("Resolved", "default"),
@@ -113,7 +113,8 @@ impl Message {
             }
             _ => json!({
                 "schema": "flocker.notification/1", "cluster": cluster, "sent_by": node, "at_unix_ms": at,
-                "id": self.id(), "state": self.state, "severity": self.severity,
+                "id": self.alert.id(), "state": self.state, "severity": self.alert.severity,
+                "kind": self.alert.problem().kind, "subject": self.alert.problem().subject,
                 "text": self.text, "effects": self.effects, "command": self.command,
             }),
         };
@@ -125,26 +126,9 @@ impl Message {
 fn line(text: &str) -> String {
     let is_special =
         |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    truncate(&redact(text), MAX_LINE_BYTES).replace(is_special, " ")
+    truncate(text, MAX_LINE_BYTES).replace(is_special, " ")
 }
 
 fn truncate(text: &str, bytes: usize) -> &str {
     (0..=bytes).rev().find_map(|end| text.get(..end)).unwrap_or_default()
-}
-
-/// Removes a health check's output and a hook's command line. Nodes, also those of earlier releases, report
-/// both as part of a text, so they are found by the engine's words around them.
-fn redact(text: &str) -> String {
-    if let Some((before, rest)) = text.split_once(CHECK_FAILED) {
-        let (how, _output) = rest.split_once(')').unwrap_or_default();
-        let open = before.matches('(').count().saturating_sub(before.matches(')').count());
-        return format!("{before}{CHECK_FAILED}{how}{}", ")".repeat(open + 1));
-    }
-    let hook = text
-        .rsplit_once("' failed (")
-        .and_then(|(start, rest)| Some((start.split_once('\'')?.0, rest)));
-    hook.map_or_else(
-        || text.to_owned(),
-        |(before, rest)| format!("{before}a command failed ({rest}"),
-    )
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, ClusterId, WallTime};
+use flocker_base::{ClusterId, WallTime};
 use flocker_gossip::membership::Liveness;
 use http::{HeaderMap, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
@@ -14,9 +14,9 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use super::message::State::{self, Firing, Resolved};
+mod incidents;
+
 use super::sender::Sender;
-use super::tracker::{Told, Tracker};
 use super::*;
 use crate::agent::api::diagnosis::Diagnosis;
 use crate::agent::api::status::causes::group;
@@ -24,67 +24,26 @@ use crate::agent::wiring::testing::{TestCluster, name};
 use crate::manifest::SecretValue;
 
 fn crash() -> Finding {
-    Finding::critical("service db is not running".to_owned()).fault(Fault::Service(name("db")))
+    Finding::critical(
+        Kind::ServiceDown.of_service(&name("db")),
+        "service db is not running".to_owned(),
+    )
 }
 
 fn diagnosis(findings: Vec<Finding>) -> Diagnosis {
     Diagnosis { problems: group(findings), ..Diagnosis::default() }
 }
 
-/// The messages for a timeline with a sign for every ten seconds: `x` the service is down, `.` it runs,
-/// `?` it is unknown, `n` its node is down. At `|` another node takes over.
-fn messages(timeline: &str, mut told: Vec<Told>) -> Vec<State> {
-    let (mut tracker, mut states) = (Tracker::default(), Vec::new());
-    for (tick, sign) in (0..).zip(timeline.chars()) {
-        let node = Fault::NodeDown(name("n1"));
-        let now = match sign {
-            'x' => diagnosis(vec![crash()]),
-            'n' => diagnosis(vec![crash().caused_by([node.clone()]), crash().fault(node)]),
-            '?' => Diagnosis { unknown: [name("db")].into(), ..Diagnosis::default() },
-            '|' => {
-                tracker = Tracker::default();
-                continue;
-            }
-            _ => Diagnosis::default(),
-        };
-        for message in tracker.step(BootTime::from_millis(tick * 10_000), &now, &told) {
-            told.retain(|one| one.fault != message.fault);
-            told.extend(Told::after(&message));
-            states.push(message.state);
-        }
-    }
-    states
-}
-
-#[test]
-fn a_problem_is_told_once_when_it_begins_and_once_when_it_ends() {
-    for (timeline, expected) in [
-        ("xx...xx...", &[][..]),
-        ("xxxxxx......", &[Firing, Resolved]),
-        ("x.x.x.x..x..x", &[Firing]),
-        ("xxx|xxxx|....|....", &[Firing, Resolved]),
-        ("xxx??????xxx", &[Firing]),
-        ("nnnnnnx....", &[Firing, Resolved]),
-        ("xxxnnnnnn", &[Firing, Firing]),
-        ("xxx...xxx", &[Firing, Resolved, Firing]),
-    ] {
-        assert_eq!(messages(timeline, Vec::new()), expected, "{timeline}");
-    }
-}
-
-#[test]
-fn after_an_unconfirmed_message_the_receiver_is_told_what_is_true() {
-    let told = vec![Told::before(&Message::firing(&group(vec![crash()])[0]))];
-    assert_eq!(messages("xxxxx", told.clone()), [Firing]);
-    assert_eq!(messages(".....", told), [Resolved]);
-}
-
 #[test]
 fn a_log_line_stays_text_and_a_message_stays_short() {
     let text = format!("<!channel> *a* & \"}}\r\nClick: x\u{1b}\u{202e}{}", "é".repeat(9000));
-    let mut findings = vec![Finding::warning(text.clone()).caused_by([crash().fault]); 50];
-    findings.push(Finding::warning(text.clone()).command(text).fault(crash().fault));
-    let message = Message::firing(&group(findings)[0]);
+    let mut findings = vec![
+        Finding::warning(Kind::Unknown.of_cluster(), text.clone())
+            .caused_by([crash().id]);
+        50
+    ];
+    findings.push(Finding::warning(crash().id, text.clone()).command(text));
+    let message = Message::firing(&group(findings)[0], None);
     let request = |kind| request_to("https://a.test", kind, &message);
     let [slack, webhook] = [ReceiverKind::Slack, ReceiverKind::Webhook]
         .map(|kind| request(kind).body().parse::<Value>().unwrap());
@@ -115,7 +74,7 @@ fn request_to(url: &str, kind: ReceiverKind, message: &Message) -> http::Request
 }
 
 fn warning(text: &str) -> Message {
-    Message::firing(&group(vec![Finding::warning(text.to_owned())])[0])
+    Message::firing(&group(vec![Finding::warning(crash().id, text.to_owned())])[0], None)
 }
 
 #[test]
@@ -127,21 +86,6 @@ fn a_message_mentions_nobody() {
     assert_eq!(discord["allowed_mentions"].to_string(), r#"{"parse":[]}"#);
     let slack = request_to(&format!("{DISCORD}/slack"), ReceiverKind::Slack, &message).into_body();
     assert!(!slack.contains("@everyone") && slack.contains("(n1)"), "{slack}");
-}
-
-#[test]
-fn a_checks_output_and_a_hooks_command_are_not_sent() {
-    let check = "service db is unhealthy (on n1: its health check failed (exit code 1)";
-    assert_eq!(warning(&format!("{check}: a) hunter2)")).text, format!("{check})"));
-    let hook = crate::engine::EngineError::Command {
-        command: "mysql -p'hunter2'".into(),
-        reason: "exit code 1".into(),
-        log: "log".into(),
-    };
-    assert_eq!(
-        warning(&format!("no snapshot: {hook}")).text,
-        "no snapshot: a command failed (exit code 1): see log"
-    );
 }
 
 #[test]

@@ -177,7 +177,8 @@ pub(super) fn late(sources: &Sources, volume: &VolumeStatus) -> Vec<Late> {
 }
 
 /// The command that gives a volume a master which no election can; nothing if one still can.
-pub(super) fn promotion(sources: &Sources, volume: &VolumeStatus) -> Option<String> {
+/// With it comes whether it uses force.
+pub(super) fn promotion(sources: &Sources, volume: &VolumeStatus) -> Option<(String, bool)> {
     let (spec, placement) = sources.volumes.iter().find(|(spec, _)| spec.id == volume.id)?;
     let last = placement.as_ref().map_or(spec.birth.master, |p| p.holder);
     let mut live = volume.replicas.iter().map(|copy| &copy.node).filter(|n| sources.is_live(n));
@@ -188,11 +189,12 @@ pub(super) fn promotion(sources: &Sources, volume: &VolumeStatus) -> Option<Stri
     let dead = |voter: &&Name| !sources.is_live(voter);
     if volume.voters.iter().filter(|voter| !dead(voter)).count() * 2 <= volume.voters.len() {
         let gone = if *copy == last_name { volume.voters.iter().find(dead)? } else { &last_name };
-        return Some(format!("flocker volume promote {name} --node {copy} --force --gone {gone}"));
+        let command = format!("flocker volume promote {name} --node {copy} --force --gone {gone}");
+        return Some((command, true));
     }
     let region = |name: &Name| sources.nodes.iter().find(|n| n.name == *name).map(|n| &n.region);
     let away = !live.chain([copy]).any(|node| region(node) == sources.region(last));
     let policy = spec.policy.failover;
     let waits = policy == Failover::Manual || (policy == Failover::InRegion && away);
-    waits.then(|| format!("flocker volume promote {name} --node {copy}"))
+    waits.then(|| (format!("flocker volume promote {name} --node {copy}"), false))
 }

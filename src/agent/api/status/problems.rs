@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 
-use super::causes::{Fault, Finding};
 use super::failover::{Late, late, promotion};
 use super::{Sources, instances, space};
+use crate::agent::finding::{Finding, Kind};
 use crate::agent::rpc::Report;
 use crate::api::{Liveness, ServiceState, ServiceStatus, VolumeState, VolumeStatus};
 
@@ -26,24 +26,25 @@ pub(super) fn all(
     for (volume, (spec, placement)) in volumes.iter().zip(&sources.volumes) {
         found.extend(without_master(sources, volume));
         found.extend(about_replicas(sources, volume));
-        found.extend(kept_apart(sources, spec, placement.as_ref()).map(Finding::warning));
+        let missing = |text| Finding::warning(Kind::ReplicaMissing.of_volume(&spec.name), text);
+        found.extend(kept_apart(sources, spec, placement.as_ref()).map(missing));
     }
     let updates: BTreeSet<_> =
         sources.reports.values().flat_map(|report| &report.failing_updates).collect();
     for (service, spec) in services.iter().zip(&sources.services) {
         found.extend(about_service(sources, service, spec));
         if service.state == ServiceState::Running && updates.contains(&service.id) {
-            let (name, reason) = (&service.name, why(sources, service));
-            let text = format!(
-                "the update of service {name} is failing; the previous version still runs{reason}"
-            );
-            found.push(Finding::warning(text).command(format!("flocker service show {name}")));
+            let name = &service.name;
+            let reason = why(sources, service);
+            let text =
+                format!("the update of service {name} is failing; the previous version still runs");
+            let stalled = Finding::warning(Kind::UpdateStalled.of_service(name), text);
+            found.push(stalled.detail(&reason).command(format!("flocker service show {name}")));
         }
     }
     found.extend(space::low_pools(sources));
     found.extend(broken_links(sources, services));
     found.extend(detours(sources));
-    found.extend(sources.conflicts.iter().chain(&sources.certificate).cloned().map(Finding::from));
     found
 }
 
@@ -56,7 +57,7 @@ fn about_nodes(sources: &Sources) -> Vec<Finding> {
             Liveness::Live | Liveness::Removed => continue,
         };
         let text = format!("node {} {state}: start it, or check its network", node.name);
-        found.push(Finding::warning(text).fault(Fault::NodeDown(node.name.clone())));
+        found.push(Finding::warning(Kind::NodeDown.of_node(&node.name), text));
     }
     for (store, report) in &sources.reports {
         let node = sources.name(*store);
@@ -65,24 +66,24 @@ fn about_nodes(sources: &Sources) -> Vec<Finding> {
                 "the disk of node {node} is full: it cannot take over volumes or store changes to \
                  the placement map"
             );
-            found.push(Finding::critical(text).fault(Fault::DiskFull(node.clone())));
+            found.push(Finding::critical(Kind::DiskFull.of_node(&node), text));
         }
         if report.condemned {
-            found.push(Finding::critical(format!(
+            let text = format!(
                 "node {node} can no longer vote or be master: its state directory was restored from \
                  a backup or a snapshot, or copied. Stop its agent, move the directory away and \
                  join again"
-            )));
+            );
+            found.push(Finding::critical(Kind::NodeRestored.of_node(&node), text));
         }
         if report.docker_lost {
             let text = format!(
                 "Docker on node {node} is not responding: its containers keep running, but none \
                  can be started"
             );
-            found.push(Finding::warning(text).fault(Fault::DockerDown(node.clone())));
+            found.push(Finding::warning(Kind::DockerDown.of_node(&node), text));
         }
-        found.extend(space::storage_trouble(&node, report));
-        found.extend(node_trouble(&node, report).into_iter().map(Finding::warning));
+        found.extend(node_trouble(&node, report));
     }
     found
 }
@@ -92,7 +93,7 @@ fn without_master(sources: &Sources, volume: &VolumeStatus) -> Option<Finding> {
     let (state, command) = match volume.state {
         VolumeState::NeedsDecision => (
             format!("has no master: {}", volume.why_not.as_deref().unwrap_or_default()),
-            Some(format!("flocker volume promote {name}")),
+            Some((format!("flocker volume promote {name}"), false)),
         ),
         VolumeState::Electing => ("currently has no master".to_owned(), promotion(sources, volume)),
         VolumeState::Frozen => (
@@ -102,47 +103,42 @@ fn without_master(sources: &Sources, volume: &VolumeStatus) -> Option<Finding> {
         _ => return None,
     };
     let causes = sources.down(|node| volume.voters.contains(&node.name));
-    let found = Finding::critical(format!("volume {name} {state}"))
-        .fault(Fault::NoMaster(name.clone()))
-        .caused_by(causes);
+    let text = format!("volume {name} {state}");
+    let found = Finding::critical(Kind::NoMaster.of_volume(name), text).caused_by(causes);
     Some(match (command, volume.state) {
-        (None, VolumeState::Electing) => found.plural(name, "currently have no master".to_owned()),
-        (command, _) => found.command(command),
+        (Some((command, is_forced)), _) => Finding { is_forced, ..found.command(command) },
+        (None, VolumeState::Electing) => found.plural("currently have no master".to_owned()),
+        (None, _) => found,
     })
 }
 
 fn about_replicas(sources: &Sources, volume: &VolumeStatus) -> Vec<Finding> {
-    let (name, mut found) = (&volume.name, Vec::new());
-    let no_snapshots = || Fault::Other(format!("snapshots of {name}"));
+    let name = &volume.name;
+    let mut found = Vec::new();
+    let no_snapshots = || Kind::SnapshotsFailing.of_volume(name);
     if let Some(why) = &volume.snapshot_error {
-        let failing = Finding::warning(format!("snapshots of volume {name} are failing: {why}"));
-        let cause = volume.master.clone().map(Fault::DiskFull);
-        found.push(
-            failing
-                .command(format!("flocker volume show {name}"))
-                .fault(no_snapshots())
-                .caused_by(cause),
-        );
+        let text = format!("snapshots of volume {name} are failing");
+        let cause = volume.master.as_ref().map(|node| Kind::DiskFull.of_node(node));
+        let failing = Finding::warning(no_snapshots(), text).reason(why).caused_by(cause);
+        found.push(failing.command(format!("flocker volume show {name}")));
     }
     for (store, copy) in sources.copies(volume.id) {
         let Some(why) = &copy.damage else { continue };
-        let text =
-            format!("volume {name}: the replica on {} is damaged: {why}", sources.name(store));
-        found.push(Finding::warning(text).command(format!("flocker volume scrub {name}")));
+        let node = sources.name(store);
+        let text = format!("volume {name}: the replica on {node} is damaged");
+        let damaged = Finding::warning(Kind::ReplicaDamaged.of_volume(name).on(&node), text);
+        found.push(damaged.reason(why).command(format!("flocker volume scrub {name}")));
     }
     for Late { node, lag, limit, has_newest, error } in late(sources, volume) {
         let what = if has_newest { ": the next snapshot is not finished" } else { "" };
         let why = error.map_or_else(String::new, |error| format!(" ({error})"));
         let text = format!(
-            "volume {name}: the replica on {node} is {lag} behind, more than its lag limit of {limit}{what}{why}"
+            "volume {name}: the replica on {node} is {lag} behind, more than its lag limit of {limit}{what}"
         );
-        let late =
-            Finding::warning(text).plural(name, format!("have an outdated replica on {node}"));
-        found.push(late.caused_by([
-            Fault::NodeDown(node.clone()),
-            Fault::DiskFull(node),
-            no_snapshots(),
-        ]));
+        let late = Finding::warning(Kind::ReplicaLagging.of_volume(name).on(&node), text);
+        let late = late.detail(&why).plural(format!("have an outdated replica on {node}"));
+        let causes = [Kind::NodeDown.of_node(&node), Kind::DiskFull.of_node(&node), no_snapshots()];
+        found.push(late.caused_by(causes));
     }
     // The operator asked for the branch before a rollback.
     for branch in volume.branches.iter().filter(|branch| !branch.name.starts_with("before-")) {
@@ -150,10 +146,9 @@ fn about_replicas(sources: &Sources, volume: &VolumeStatus) -> Vec<Finding> {
             "volume {name}: branch {} on {} holds unreplicated writes",
             branch.name, branch.node
         );
-        found.push(
-            Finding::warning(text)
-                .command(format!("flocker volume branch show {name} {}", branch.name)),
-        );
+        let id = Kind::UnreplicatedWrites.of_volume(name).on(&branch.node).item(&branch.name);
+        let command = format!("flocker volume branch show {name} {}", branch.name);
+        found.push(Finding::warning(id, text).command(command));
     }
     found
 }
@@ -164,18 +159,20 @@ fn about_service(
     spec: &ServiceSpec,
 ) -> Option<Finding> {
     let has = |state| service.instances.iter().any(|instance| instance.state == state);
-    let (name, reason) = (&service.name, why(sources, service));
+    let name = &service.name;
+    let reason = why(sources, service);
+    let id = || Kind::ServiceDown.of_service(name);
     let warning = |state: &str, command: &str| {
-        Finding::warning(format!("service {name} {state}{reason}"))
+        Finding::warning(id(), format!("service {name} {state}"))
             .command(format!("flocker service {command} {name}"))
     };
     let found = match service.state {
         ServiceState::Stopped if !spec.stopped => {
-            Finding::critical(format!("service {name} is not running on any node{reason}"))
+            Finding::critical(id(), format!("service {name} is not running on any node"))
         }
         ServiceState::Unhealthy => warning("is unhealthy", "logs"),
         ServiceState::Starting if has(ServiceState::Running) => {
-            Finding::warning(instances::too_few(service)? + &reason)
+            Finding::warning(id(), instances::too_few(service)?)
         }
         ServiceState::Starting if has(ServiceState::Unhealthy) => {
             warning("has no healthy instance", "show")
@@ -183,15 +180,15 @@ fn about_service(
         ServiceState::Starting if !reason.is_empty() => warning("is not ready", "show"),
         _ => return None,
     };
-    let mut causes = Vec::from_iter(service.volume.clone().map(Fault::NoMaster));
-    causes.extend(
-        service.node.clone().filter(|_| spec.engine.container().is_some()).map(Fault::DockerDown),
-    );
+    let mut causes =
+        Vec::from_iter(service.volume.iter().map(|volume| Kind::NoMaster.of_volume(volume)));
+    let host = service.node.as_ref().filter(|_| spec.engine.container().is_some());
+    causes.extend(host.map(|node| Kind::DockerDown.of_node(node)));
     // Instances that are missing although none has failed were on a node that is down.
     if service.volume.is_none() && reason.is_empty() && !has(ServiceState::Unhealthy) {
         causes.extend(sources.down(|node| !node.witness));
     }
-    Some(found.fault(Fault::Service(name.clone())).caused_by(causes))
+    Some(found.detail(&reason).caused_by(causes))
 }
 
 /// Why a service does not run where it is to, if a node says so.
@@ -203,20 +200,17 @@ fn why(sources: &Sources, service: &ServiceStatus) -> String {
     said.unwrap_or_default()
 }
 
-/// What a node says of its own ports and certificates.
-fn node_trouble(node: &Name, report: &Report) -> Vec<String> {
+/// What a node says of its ports and its containers' network.
+fn node_trouble(node: &Name, report: &Report) -> Vec<Finding> {
     let ports = report.closed_ports.iter().map(|(port, why)| {
-        format!("node {node} cannot accept service connections on port {port}: {why}")
+        let text = format!("node {node} cannot accept service connections on port {port}: {why}");
+        Finding::warning(Kind::PortClosed.of_node(node).item(port.to_string()), text)
     });
-    let links = report
-        .closed_links
-        .iter()
-        .map(|why| format!("the network of the containers on node {node} is impaired: {why}"));
-    let names = report.closed_names.iter();
-    let names = names.map(|why| format!("node {node} rejects clients of {why}"));
-    let acme = report.acme_failures.iter();
-    let acme = acme.map(|why| format!("node {node} cannot obtain a certificate for {why}"));
-    ports.chain(links).chain(names).chain(acme).collect()
+    let network = report.closed_links.iter().map(|why| {
+        let text = format!("the network of the containers on node {node} is impaired");
+        Finding::warning(Kind::ContainerNetwork.of_node(node), text).reason(why)
+    });
+    ports.chain(network).collect()
 }
 
 /// Says of a volume that lacks copies that nodes are there, but keep volumes otherwise.
@@ -267,18 +261,21 @@ fn broken_links(sources: &Sources, services: &[ServiceStatus]) -> Vec<Finding> {
         let is_there = |it: &&ServiceStatus| {
             it.node.as_ref() == Some(&peer) || it.instances.iter().any(|it| it.node == peer)
         };
-        let cut_off = services.iter().filter(is_there).filter(|_| ports.contains("data"));
+        let has_no_data = sources.reports[from].no_data_link.contains(to);
+        let cut_off = services.iter().filter(is_there).filter(|_| has_no_data);
         let names: Vec<&str> = cut_off.take(MAX_NAMED).map(|it| it.name.as_str()).collect();
         let text = format!("node {node} cannot reach the {ports} of node {peer}");
+        let id = Kind::LinkDown.of_node(&node).peer(&peer);
         if names.is_empty() {
-            return Finding::warning(text);
+            return Finding::warning(id, text);
         }
         let text = format!("{text}, so it cannot forward requests to {} there", names.join(", "));
-        Finding::critical(text)
+        Finding::critical(id, text)
     };
     let mut found: Vec<Finding> = links.iter().take(MAX_LINKS).map(describe).collect();
     if links.len() > MAX_LINKS {
-        found.push(Finding::warning(format!("{} more links are broken", links.len() - MAX_LINKS)));
+        let text = format!("{} more links are broken", links.len() - MAX_LINKS);
+        found.push(Finding::warning(Kind::LinkDown.of_cluster(), text));
     }
     found
 }
@@ -293,6 +290,6 @@ fn detours(sources: &Sources) -> impl Iterator<Item = Finding> {
             "node {from} cannot reach the data port of node {to} directly: requests and replication \
              go through {third}"
         );
-        Finding::warning(text)
+        Finding::warning(Kind::LinkIndirect.of_node(&from).peer(&to), text)
     })
 }

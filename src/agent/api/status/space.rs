@@ -1,13 +1,10 @@
-//! The space of pools and volumes in the status, and the problems of a pool that fills up or fails.
+//! The space of pools and volumes in the status, and the problems of a pool that fills up.
 
-use flocker_base::Name;
 use flocker_replicate::{PoolSpace, VolumeSpace};
 
 use super::Sources;
-use super::causes::{Fault, Finding};
-use crate::agent::rpc::Report;
-use crate::agent::state::health::DISK_FAULT;
-use crate::api::{Attention, NodeStatus, PoolStatus, Severity, SpaceUsed};
+use crate::agent::finding::{Finding, Kind};
+use crate::api::{NodeStatus, PoolStatus, Severity, SpaceUsed};
 
 /// A measurement as the API shows it.
 pub(in crate::agent::api) const fn space_used(space: VolumeSpace) -> SpaceUsed {
@@ -28,17 +25,6 @@ pub(super) fn nodes_with_pools(sources: &Sources) -> Vec<NodeStatus> {
     sources.nodes.iter().map(with_pool).collect()
 }
 
-/// What a node says of its disks. A pool that takes no writes is critical.
-pub(super) fn storage_trouble(node: &Name, report: &Report) -> Option<Finding> {
-    let trouble = report.storage_trouble.as_ref()?;
-    let text = format!("node {node}: {trouble}");
-    Some(if trouble.starts_with(DISK_FAULT) {
-        Finding::critical(text)
-    } else {
-        Finding::warning(text)
-    })
-}
-
 /// An entry for each pool that is low on space. A witness stores no volumes.
 pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Finding> {
     sources.nodes.iter().filter(|node| !node.witness).filter_map(|node| {
@@ -55,9 +41,7 @@ pub(super) fn low_pools(sources: &Sources) -> impl Iterator<Item = Finding> {
             pool.free_bytes >> 20,
             pool.used_bytes.saturating_add(pool.free_bytes) >> 20,
         );
-        Some(
-            Finding::from(Attention { severity, text, command: None })
-                .caused_by([Fault::DiskFull(node.name.clone())]),
-        )
+        let low = Finding::new(Kind::PoolLow.of_node(&node.name), severity, text);
+        Some(low.caused_by([Kind::DiskFull.of_node(&node.name)]))
     })
 }

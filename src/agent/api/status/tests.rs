@@ -503,3 +503,23 @@ fn a_node_that_may_be_cut_off_is_never_told_to_force_first() {
         assert_eq!(first.command.as_deref(), Some("flocker node ls"));
     }
 }
+
+#[test]
+fn no_summary_quotes_a_check_or_a_hook() {
+    let mut sources = sources();
+    let report = sources.reports.get_mut(&store(2)).expect("it reports");
+    report.instances[0].unhealthy = true;
+    report.failing.insert(sources.services[0].id, "hunter2".to_owned());
+    report.closed_links = Some("hunter2".to_owned());
+    report.copies[0].snapshot_error = Some("hunter2".to_owned());
+    report.copies[0].replicas[1].lag_ms = Some(95_400);
+    report.copies[0].replicas[1].error = Some("hunter2".to_owned());
+    let (_, found) = examine(&sources, Reported::new());
+    assert_eq!(found.iter().filter(|finding| finding.text.contains("hunter2")).count(), 4);
+    for group in causes::group(found) {
+        assert!(
+            !(group.summaries().concat() + &group.cause.summary).contains("hunter2"),
+            "{group:?}"
+        );
+    }
+}

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::firewall;
 use super::machine::Facts;
-use crate::api::{ApiError, Liveness, NodeStatus, Severity, Status};
+use crate::api::{ApiError, Liveness, NodeStatus, ProblemKind, Severity, StatusReport};
 
 /// QUIC needs datagrams of 1200 bytes; this leaves room for the headers of IPv6 and UDP.
 const MIN_MTU: u32 = 1248;
@@ -118,9 +118,9 @@ pub(super) fn without_cluster() -> Vec<Finding> {
     vec![problem("nodes", "no agent in the cluster is responding", "fix the problems above first")]
 }
 
-pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
+pub(super) fn of_cluster(report: &StatusReport) -> Vec<Finding> {
     let nodes: Vec<&NodeStatus> =
-        status.nodes.iter().filter(|node| node.liveness != Liveness::Removed).collect();
+        report.status.nodes.iter().filter(|node| node.liveness != Liveness::Removed).collect();
     let mut found = vec![match nodes.len() {
         count @ MIN_NODES.. => ok("nodes", format!("{count} nodes")),
         count => warning(
@@ -129,16 +129,17 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
             "flocker node add USER@HOST",
         ),
     }];
-    let (links, mut others): (Vec<_>, Vec<_>) = status
-        .problems()
+    let (links, others): (Vec<_>, Vec<_>) = report
+        .causes()
         .map(|(cause, _)| cause)
-        .partition(|it| it.text.contains(" cannot reach the "));
+        .filter(|cause| cause.kind != ProblemKind::NodeDown)
+        .partition(|cause| matches!(cause.kind, ProblemKind::LinkDown | ProblemKind::LinkIndirect));
     let open = "allow the control and data ports (UDP 4523 and 4524 by default) in both directions";
-    let mut ports: Vec<Finding> = links.iter().map(|it| problem("ports", &it.text, open)).collect();
+    let mut ports: Vec<Finding> =
+        links.iter().map(|link| problem("ports", &link.entry.text, open)).collect();
     for node in &nodes {
         if node.liveness != Liveness::Live {
             let text = format!("node {} is not responding", node.name);
-            others.retain(|other| !other.text.starts_with(&text));
             ports.push(problem("ports", text, format!("start its agent, and {open}")));
         } else if node.control.is_some_and(|at| at.ip().is_loopback()) && nodes.len() == 1 {
             let text = format!("node {} advertises a loopback address", node.name);
@@ -150,7 +151,7 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     }
     found.extend(ports);
     found.extend([versions(&nodes), storage(&nodes)]);
-    found.extend(others.into_iter().map(|it| {
+    found.extend(others.into_iter().map(|other| &other.entry).map(|it| {
         let fix = it.command.as_deref().unwrap_or("see 'flocker status' and 'flocker events'");
         match it.severity {
             Severity::Warning => warning("status", &it.text, fix),

@@ -32,7 +32,7 @@ pub(super) async fn read(client: &Client, path: &str, role: Role) -> Result<Byte
     let names = names.map_err(|error| ApiError::not_found(error.to_string()))?;
     match (kind, &names[..]) {
         ("permissions", []) => json(Permissions { admin: role == Role::Admin }),
-        ("status", []) => json(client.status().await?),
+        ("status", []) => json(client.status_report().await?),
         ("names", []) => json(client.names().await?),
         ("backups", []) => json(client.backups().await?),
         ("events", []) => {

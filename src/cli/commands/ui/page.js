@@ -12,8 +12,7 @@ const MAX_EVENTS = 50;
 const MAX_CHIPS = 8;
 // With more nodes than this, each shows counts instead of its volumes.
 const MAX_DETAILED_NODES = 12;
-// The same conventions as in `Status::problems` and `VolumeStatus::is_redundant`.
-const EFFECT = "as a result, ";
+// The same convention as in `VolumeStatus::is_redundant`.
 const MEMBER = "whose other members take over";
 
 const lag = (replica) => (replica.lag_ms == null ? "lag unknown" : replica.lag_ms === 0 ? "in sync" : `${span(replica.lag_ms)} behind`);
@@ -124,10 +123,10 @@ function drawProjects(status, names) {
   show("projects", limited(sorted, MAX_PROJECTS, (project) => projectCard(project, status)), projects.length === 0 && element("p", "muted", empty));
 }
 
-function drawProblems({ attention, operations }) {
+function drawProblems({ problems: entries, operations }) {
   const problems = [];
-  for (const entry of attention) {
-    if (entry.text.startsWith(EFFECT) && problems.length > 0) problems.at(-1).effects.push({ ...entry, text: entry.text.slice(EFFECT.length) });
+  for (const entry of entries) {
+    if (entry.cause && problems.length > 0) problems.at(-1).effects.push(entry);
     else problems.push({ ...entry, effects: [] });
   }
   const describe = ({ text, command }) => [text, command && element("code", "", command)];

@@ -31,7 +31,7 @@ fn reply<T: JsonSchema + Schema>(generator: &mut SchemaGenerator) -> Value {
 
 #[rustfmt::skip]
 const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
-    ("GET", "/v1/status", "The cluster as this node sees it", None, Reply::Json(reply::<Status>)),
+    ("GET", "/v1/status", "The cluster as this node sees it", None, Reply::Json(reply::<StatusReport>)),
     ("GET", "/v1/cluster", "The id of the cluster", None, Reply::Json(reply::<ClusterStatus>)),
     ("GET", "/v1/version", "The version of the agent", None, Reply::Json(reply::<Version>)),
     ("GET", "/v1/openapi.json", "This description", None, Reply::Raw("application/json")),

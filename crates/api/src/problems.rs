@@ -1,0 +1,272 @@
+//! Problems with a kind, a subject and a cause. Their texts are for people only.
+
+use flocker_base::Name;
+use serde::{Deserialize, Serialize};
+
+mod legacy;
+
+use super::{Attention, Schema, Status};
+
+/// The cluster as seen by one node, with typed problems.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Status"))]
+#[non_exhaustive]
+pub struct StatusReport {
+    /// The fields that every release has.
+    #[serde(flatten)]
+    pub status: Status,
+    /// One for each entry of `attention`, in the same order.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
+}
+
+impl Schema for StatusReport {
+    const SCHEMA: &'static str = Status::SCHEMA;
+}
+
+impl StatusReport {
+    /// Replaces the status's `attention` with these problems. Effects must follow their cause.
+    #[must_use]
+    pub fn new(status: Status, problems: Vec<Problem>) -> Self {
+        let entry = |problem: &Problem| match problem.cause {
+            Some(_) => problem.entry.clone().into_effect(),
+            None => problem.entry.clone(),
+        };
+        Self {
+            status: Status { attention: problems.iter().map(entry).collect(), ..status },
+            problems,
+        }
+    }
+
+    /// Each root cause with its effects.
+    pub fn causes(&self) -> impl Iterator<Item = (&Problem, &[Problem])> {
+        self.problems.chunk_by(|_, next| next.cause.is_some()).filter_map(<[_]>::split_first)
+    }
+}
+
+/// Something that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Problem {
+    /// What is wrong.
+    pub kind: ProblemKind,
+    /// What has the problem: several if volumes share it, and otherwise one.
+    pub subjects: Vec<Subject>,
+    /// The root cause, if this is an effect of another problem.
+    pub cause: Option<ProblemId>,
+    /// Its severity, description and remedy.
+    #[serde(flatten)]
+    pub entry: Attention,
+}
+
+impl Problem {
+    /// A problem with one subject.
+    #[must_use]
+    pub fn new(id: ProblemId, cause: Option<ProblemId>, entry: Attention) -> Self {
+        Self { kind: id.kind, subjects: vec![id.subject], cause, entry }
+    }
+}
+
+/// Identifies a problem. It stays the same while the problem's text and severity change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ProblemId {
+    /// What is wrong.
+    pub kind: ProblemKind,
+    /// What has the problem.
+    pub subject: Subject,
+}
+
+impl ProblemId {
+    /// Narrows the subject to a node.
+    #[must_use]
+    pub fn on(mut self, node: &Name) -> Self {
+        self.subject.node = Some(node.clone());
+        self
+    }
+
+    /// Narrows the subject to the link to a peer.
+    #[must_use]
+    pub fn peer(mut self, peer: &Name) -> Self {
+        self.subject.peer = Some(peer.clone());
+        self
+    }
+
+    /// Narrows the subject to an item.
+    #[must_use]
+    pub fn item(mut self, item: impl Into<String>) -> Self {
+        self.subject.item = Some(item.into());
+        self
+    }
+}
+
+/// What has a problem. Without any field, it is the cluster as the reporting node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Subject {
+    /// The volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Name>,
+    /// The service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<Name>,
+    /// The node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<Name>,
+    /// The node at the other end of a link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<Name>,
+    /// Anything else, such as a port, a route, an image, a branch or a record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
+}
+
+/// The kind of a problem. Later releases may add kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemKind {
+    /// A node does not respond.
+    NodeDown,
+    /// The reporting node reaches no majority of the nodes.
+    NoMajority,
+    /// The reporting node reaches too few voters to elect a master.
+    NoQuorum,
+    /// The reporting node was removed from the cluster.
+    NodeRemoved,
+    /// A node's state directory was restored or copied.
+    NodeRestored,
+    /// A drained node is still a master.
+    DrainIncomplete,
+    /// A node's Docker daemon does not respond.
+    DockerDown,
+    /// A node's disk is full.
+    DiskFull,
+    /// A node's volume disk takes no writes.
+    DiskFailed,
+    /// A node's storage backend reports a fault.
+    PoolDegraded,
+    /// A node's pool is low on space.
+    PoolLow,
+    /// A node's pool has not reserved its space.
+    PoolUnreserved,
+    /// A node's clock runs too fast or too slowly.
+    ClockDrift,
+    /// A node's time of day differs from that of its peers.
+    ClockOffset,
+    /// A node cannot reach a live peer.
+    LinkDown,
+    /// A node reaches a peer only through a third node.
+    LinkIndirect,
+    /// A node cannot listen on a port.
+    PortClosed,
+    /// The network of a node's containers is impaired.
+    ContainerNetwork,
+    /// A node cannot use a route's certificate.
+    RouteCertificate,
+    /// A node cannot obtain a certificate for a host.
+    CertificateOrder,
+    /// The reporting node's certificate is expiring or unreadable.
+    NodeCertificate,
+    /// The cluster's certificate authority is expiring.
+    AuthorityExpiring,
+    /// A volume has no working master.
+    NoMaster,
+    /// A volume should be able to fail over, and cannot.
+    NoFailover,
+    /// A volume's snapshots are failing.
+    SnapshotsFailing,
+    /// A volume has too few replicas.
+    ReplicaMissing,
+    /// A replica is beyond its lag limit.
+    ReplicaLagging,
+    /// A replica is damaged.
+    ReplicaDamaged,
+    /// A branch holds unreplicated writes.
+    UnreplicatedWrites,
+    /// A service is not running, not healthy, or short of instances.
+    ServiceDown,
+    /// A service has repeatedly crashed or run out of memory.
+    ServiceCrashing,
+    /// A service's update is waiting, or does not start.
+    UpdateStalled,
+    /// A service's update was rolled back or paused.
+    UpdateFailed,
+    /// A scheduled job has failed or is overdue.
+    JobFailing,
+    /// A service or its replica is on a node that its constraints exclude.
+    Misplaced,
+    /// A container has data outside its volumes.
+    LocalData,
+    /// An image is on too few nodes.
+    ImageCopies,
+    /// A database cluster has lost its majority, or would with one failure.
+    MemberMajority,
+    /// A member of a database cluster can fail over to an older snapshot.
+    MemberFailover,
+    /// A database cluster does not have exactly one primary.
+    NoPrimary,
+    /// A backup has failed or is overdue.
+    BackupFailing,
+    /// Checking or pruning backups has failed.
+    BackupCheck,
+    /// The recovery key of the backups has not been shown.
+    BackupKey,
+    /// A volume is not restored yet.
+    RestoreIncomplete,
+    /// Two machines have written as the same node.
+    DuplicateStore,
+    /// A field has conflicting values.
+    FieldConflict,
+    /// A record claims a name that is in use.
+    NameConflict,
+    /// A stored value cannot be read.
+    Unreadable,
+    /// A record is quarantined.
+    Quarantined,
+    /// An edit waits for a volume's master, or was rejected.
+    PendingEdit,
+    /// Notifications to a receiver are failing.
+    ReceiverFailing,
+    /// Reported by another release.
+    #[serde(other)]
+    Unknown,
+}
+
+impl ProblemKind {
+    /// This problem of the whole cluster.
+    #[must_use]
+    pub fn of_cluster(self) -> ProblemId {
+        ProblemId { kind: self, subject: Subject::default() }
+    }
+
+    /// This problem of a node.
+    #[must_use]
+    pub fn of_node(self, node: &Name) -> ProblemId {
+        self.of_cluster().on(node)
+    }
+
+    /// This problem of a volume.
+    #[must_use]
+    pub fn of_volume(self, volume: &Name) -> ProblemId {
+        let subject = Subject { volume: Some(volume.clone()), ..Subject::default() };
+        ProblemId { kind: self, subject }
+    }
+
+    /// This problem of a service.
+    #[must_use]
+    pub fn of_service(self, service: &Name) -> ProblemId {
+        let subject = Subject { service: Some(service.clone()), ..Subject::default() };
+        ProblemId { kind: self, subject }
+    }
+
+    /// This problem of anything else.
+    #[must_use]
+    pub fn of_item(self, item: impl Into<String>) -> ProblemId {
+        self.of_cluster().item(item)
+    }
+}
