@@ -50,6 +50,9 @@ pub(super) fn attach(
         outcome => outcome?,
     }
     inside.set_ipv6_route((address, bits), own, Some(NEXT_HOP))?;
+    // A sandbox's adapter answers for the address. The kernel forgets such an entry when the link loses its
+    // carrier, so it can only be added after the other end has moved to the router.
+    inside.set_ndp_proxies(own, &[address])?;
 
     enable(router, ["uplink", &interface.name])?;
     let mut middle = Links::of(router)?;

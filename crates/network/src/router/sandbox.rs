@@ -48,7 +48,6 @@ pub async fn adapter(
     if let Some(BridgeIpv6 { address, gateway, .. }) = bridge_ipv6 {
         ipv6::enable(&adapter, ["eth0", "sandbox"])?;
         links.set_ipv6_route((address, 128), inner, None)?;
-        links.set_ndp_proxies(outer.index, &[address])?;
         links.set_ndp_proxies(inner, &[gateway])?;
     }
     let rules = format!(
