@@ -89,7 +89,7 @@ impl Endpoint {
         Self::bind_with_clock(config, identity, Arc::new(SystemClock))
     }
 
-    /// [`Self::bind`], with certificates' dates judged by this clock's wall time.
+    /// [`Self::bind`], with this clock for certificates' dates and for pacing dials.
     ///
     /// # Errors
     /// As [`Self::bind`].
@@ -147,6 +147,10 @@ impl Endpoint {
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local_addr
+    }
+
+    pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
+        &self.inner.clock
     }
 
     /// The store whose identity it shows.

@@ -28,7 +28,7 @@ use crate::config::Lane;
 use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::error::QuicError;
-use pool::{Pool, now};
+use pool::Pool;
 use slot::Wanted;
 
 /// Where a node is sought.
@@ -181,7 +181,7 @@ async fn wait_for(
     to: StoreId,
     patience: Duration,
 ) -> Result<Connection, QuicError> {
-    let give_up = now() + patience;
+    let give_up = pool.now() + patience;
     let mut saw_a_dial = false;
     loop {
         let mut want = pool.want(to);
@@ -202,7 +202,7 @@ async fn wait_for(
                 {
                     return Err(error);
                 }
-                let rest = until.saturating_since(now());
+                let rest = until.saturating_since(pool.now());
                 // Over, or something changed: either way, ask again.
                 let _rested = tokio::time::timeout(rest, want.changes.changed()).await;
                 continue;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, Clock, StoreId, SystemClock};
+use flocker_base::{BootTime, StoreId};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -50,11 +50,6 @@ pub(super) struct Want {
     pub(super) changes: watch::Receiver<u64>,
 }
 
-/// This pool paces dials by the clock that leases run on: it counts suspend.
-pub(super) fn now() -> BootTime {
-    SystemClock.boot()
-}
-
 impl Pool {
     pub(super) fn new(endpoint: Endpoint, book: Arc<dyn AddressBook>, lane: Lane) -> Self {
         Self {
@@ -66,6 +61,11 @@ impl Pool {
             taken: Notify::new(),
             tasks: Mutex::new(JoinSet::new()),
         }
+    }
+
+    /// Dials are paced by the clock that leases run on, which counts suspend.
+    pub(super) fn now(&self) -> BootTime {
+        self.endpoint.clock().boot()
     }
 
     pub(super) const fn endpoint(&self) -> &Endpoint {
@@ -90,8 +90,8 @@ impl Pool {
 
     pub(super) fn want(&self, to: StoreId) -> Want {
         self.with_entry(to, |entry, jitter| {
-            entry.reap(jitter);
-            let decision = entry.slot.wanted(now());
+            entry.reap(self.now(), jitter);
+            let decision = entry.slot.wanted(self.now());
             let connection = match decision {
                 Wanted::Use(id) => entry.links.get(&id).cloned(),
                 _ => None,
@@ -105,8 +105,8 @@ impl Pool {
     pub(super) fn arrived(self: &Arc<Self>, connection: Connection) {
         let (peer, id) = (connection.peer(), connection.id());
         let (superfluous, closed) = self.with_entry(peer, |entry, jitter| {
-            entry.reap(jitter);
-            let superfluous = entry.slot.arrived(now(), id, connection.dialled());
+            entry.reap(self.now(), jitter);
+            let superfluous = entry.slot.arrived(self.now(), id, connection.dialled());
             entry.links.insert(id, connection.clone());
             entry.last_error = None;
             entry.changed();
@@ -145,7 +145,7 @@ impl Pool {
 
     pub(super) fn dial_failed(&self, to: StoreId, error: QuicError) {
         self.with_entry(to, |entry, jitter| {
-            entry.slot.dial_failed(now(), jitter);
+            entry.slot.dial_failed(self.now(), jitter);
             let failures = entry.slot.failures();
             // The first of a series and then ever more seldom: a dead peer must not fill the log.
             if failures.is_power_of_two() {
@@ -164,7 +164,7 @@ impl Pool {
         if let Some(entry) = table.get_mut(&peer) {
             let jitter = jitter(self.endpoint.store(), peer, entry.slot.failures());
             if entry.links.remove(&id).is_some() {
-                entry.slot.closed(now(), id, jitter);
+                entry.slot.closed(self.now(), id, jitter);
                 entry.changed();
             }
         }
@@ -218,7 +218,7 @@ impl Pool {
             let mut older = entry.slot.older(before);
             older.retain(|id| entry.links.get(id).is_some_and(&which));
             let dropped = older.iter().filter_map(|id| entry.links.remove(id)).collect();
-            older.iter().for_each(|id| entry.slot.closed(now(), *id, jitter));
+            older.iter().for_each(|id| entry.slot.closed(self.now(), *id, jitter));
             entry.changed();
             dropped
         };
@@ -277,12 +277,12 @@ impl Pool {
 
 impl Entry {
     /// Takes out what has ended and whose watcher has not yet said so.
-    fn reap(&mut self, jitter: u8) {
+    fn reap(&mut self, now: BootTime, jitter: u8) {
         let ended: Vec<LinkId> =
             self.links.iter().filter(|(_, c)| c.is_closed()).map(|(id, _)| *id).collect();
         for id in ended {
             self.links.remove(&id);
-            self.slot.closed(now(), id, jitter);
+            self.slot.closed(now, id, jitter);
         }
     }
 

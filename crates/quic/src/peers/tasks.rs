@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flocker_base::{BootTime, StoreId};
 use tokio::task::JoinSet;
 
-use super::pool::{Pool, now};
+use super::pool::Pool;
 use super::silence::{Finding, Silence};
 use super::slot::LinkId;
 use crate::config::Lane;
@@ -85,22 +85,24 @@ async fn first_to_answer(
 /// Reports the end of a connection, and brings it about once a peer that was spoken to does not
 /// answer: at once if its host says that nothing listens there, else after a while.
 pub(super) async fn watch_over(pool: Weak<Pool>, connection: Connection) {
-    let Some(patience) = pool.upgrade().map(|pool| pool.endpoint().config().silence) else {
+    let settings =
+        |pool: Arc<Pool>| (pool.endpoint().config().silence, Arc::clone(pool.endpoint().clock()));
+    let Some((patience, clock)) = pool.upgrade().map(settings) else {
         return;
     };
     let every = (patience / 6).min(LOOK_EVERY);
     // A look may end in a probe.
     let late = every * 3 + PROBE_WAIT;
-    let mut silence = Silence::new(now(), connection.traffic(), late, patience);
+    let mut silence = Silence::new(clock.boot(), connection.traffic(), late, patience);
     loop {
         tokio::select! {
             ended = connection.closed() => {
                 tracing::debug!("{ended}");
                 break;
             }
-            () = tokio::time::sleep(to_next(now(), every)) => {}
+            () = tokio::time::sleep(to_next(clock.boot(), every)) => {}
         }
-        let asked = now();
+        let asked = clock.boot();
         let (why, is_gone) = match silence.look(asked, connection.traffic()) {
             Finding::Well => continue,
             Finding::Dead => ("it is not responding", false),

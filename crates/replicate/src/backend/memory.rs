@@ -19,13 +19,15 @@ use crate::model::{
     short_guid,
 };
 use crate::retention::Retention;
+use crate::space::PoolSpace;
 
 mod line;
+mod live;
 mod tree;
 
 use flocker_base::sync::locked;
 use line::{Kept, Memory, acceptable, info};
-use tree::{Tree, encoded, read_tree, write_tree};
+use tree::{Tree, encoded, write_tree};
 
 /// The operations that a test can let fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +52,7 @@ pub struct MemoryBackend {
     live: tempfile::TempDir,
     volumes: Mutex<BTreeMap<VolumeId, Memory>>,
     failures: Mutex<BTreeMap<Operation, u32>>,
+    space: Mutex<Option<PoolSpace>>,
 }
 
 impl MemoryBackend {
@@ -59,13 +62,23 @@ impl MemoryBackend {
     /// If that folder cannot be made.
     pub fn new() -> Result<Self> {
         let live = tempfile::tempdir().map_err(|e| BackendError::io("create", "temporary", e))?;
-        Ok(Self { live, volumes: Mutex::default(), failures: Mutex::default() })
+        Ok(Self {
+            live,
+            volumes: Mutex::default(),
+            failures: Mutex::default(),
+            space: Mutex::default(),
+        })
     }
 
     /// Lets the next so many attempts at the operation fail with a full disk; those to write to it at all
     /// with a broken one.
     pub fn fail(&self, operation: Operation, times: u32) {
         locked(&self.failures).insert(operation, times);
+    }
+
+    /// Sets the space that it reports.
+    pub fn set_space(&self, space: PoolSpace) {
+        *locked(&self.space) = Some(space);
     }
 
     /// How many of the failures asked for are still to come.
@@ -90,44 +103,6 @@ impl MemoryBackend {
     fn with<T>(&self, volume: VolumeId, work: impl FnOnce(&mut Memory) -> Result<T>) -> Result<T> {
         let mut volumes = locked(&self.volumes);
         work(volumes.get_mut(&volume).ok_or(BackendError::NoVolume(volume))?)
-    }
-
-    fn capture(&self, volume: VolumeId) -> Result<Tree> {
-        let folder = self.folder(volume);
-        let mut tree = Tree::new();
-        read_tree(&folder, &folder, &mut tree)?;
-        Ok(tree)
-    }
-
-    fn bring(&self, volume: VolumeId, memory: &mut Memory) -> Result<()> {
-        if memory.writable {
-            return Ok(());
-        }
-        let newest = memory.line.last();
-        let tree = newest.map(|kept| kept.tree.clone()).unwrap_or_default();
-        memory.base = newest.map(|kept| kept.info.guid);
-        write_tree(&self.folder(volume), &tree)
-    }
-
-    fn keep_tail(
-        &self,
-        volume: VolumeId,
-        memory: &mut Memory,
-        keep: &Keep,
-    ) -> Result<Option<BranchInfo>> {
-        let tree = self.capture(volume)?;
-        let base = memory.base.and_then(|guid| memory.find(&guid).cloned());
-        let before = base.as_ref().map(|kept| kept.tree.clone()).unwrap_or_default();
-        if !memory.writable || before == tree {
-            return Ok(None);
-        }
-        let seq = base.as_ref().map_or(0, |kept| kept.info.head.seq.0) + 1;
-        let kept = Kept {
-            info: info(volume, Head::new(keep.epoch, seq), keep.guid, memory.base, keep.now, &tree),
-            tree,
-        };
-        memory.base = Some(keep.guid);
-        Ok(Some(memory.set_aside(&keep.name, kept.info.parent, keep.now, vec![kept])))
     }
 }
 
@@ -191,6 +166,23 @@ impl Backend for MemoryBackend {
             memory.base = Some(guid);
             Ok(Some(info))
         })
+    }
+
+    fn snapshot_after(&self, volume: VolumeId, after: Head, keep: &Keep) -> Result<SnapshotInfo> {
+        self.may(Operation::Snapshot)?;
+        self.with(volume, |memory| {
+            let tree = self.capture(volume)?;
+            let own = memory.line.last().map_or(0, |kept| kept.info.head.seq.0);
+            let head = Head::new(keep.epoch, own.max(after.seq.0) + 1);
+            let info = info(volume, head, keep.guid, memory.newest(), keep.now, &tree);
+            memory.push(Kept { info: info.clone(), tree });
+            memory.base = Some(keep.guid);
+            Ok(info)
+        })
+    }
+
+    fn pool_space(&self) -> Result<Option<PoolSpace>> {
+        Ok(*locked(&self.space))
     }
 
     fn changed(&self, volumes: &[VolumeId]) -> Result<BTreeSet<VolumeId>> {

@@ -161,11 +161,6 @@ fn wait(clock: &dyn Clock, began: BootTime, read: u64, reading: &Reading) -> io:
             return Ok(());
         }
         let nap = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).clamp(1, NAP_MILLIS);
-        let pause = rustix::thread::Timespec {
-            tv_sec: 0,
-            tv_nsec: i64::try_from(nap * 1_000_000).unwrap_or(0),
-        };
-        // An interrupted pause is a shorter one.
-        let _interrupted = rustix::thread::nanosleep(&pause);
+        std::thread::park_timeout(std::time::Duration::from_millis(nap));
     }
 }

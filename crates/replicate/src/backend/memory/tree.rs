@@ -133,5 +133,7 @@ fn info(path: &[u8], node: &Node) -> FileInfo {
         }
     };
     let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
-    FileInfo { name, kind, bytes, mode, uid: 0, gid: 0, modified: (0, 0), print, id: None }
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
+    FileInfo { name, kind, bytes, mode, uid, gid, modified: (0, 0), print, id: None }
 }
