@@ -43,11 +43,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use flocker_base::sync::locked;
-use flocker_base::{Clock, SystemClock};
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 use flocker_quic::{Endpoint, Peers};
 use flocker_replicate::btrfs::Pool;
+use futures_util::future::LocalBoxFuture;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::net::TcpListener;
@@ -87,6 +87,7 @@ use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};
 use crate::guard::{Guard, GuardStatus};
 use crate::names::{LOG_NAMES, Names};
+pub use crate::restic::{BackupCall, BackupStore};
 use crate::supervisor::{BackOff, Supervisor};
 use api::AgentOperations;
 use api::listener::Listener;
@@ -101,6 +102,7 @@ use node::address::Advertised;
 use node::certificate;
 use node::control_plane::{self, ControlPlane, ControlThread};
 use node::docker::DockerStatus;
+pub use node::platform::{OpenEngine, Platform};
 use node::setup::Setup;
 use node::state_dir::StateDir;
 use node::storage::Storage;
@@ -136,23 +138,32 @@ pub async fn run(options: UpOptions) -> Result<()> {
 /// # Errors
 /// As [`run`].
 pub async fn run_with_api(options: UpOptions, api: Option<ApiListener>) -> Result<()> {
-    Box::pin(run_node(&options, api, || ())).await
+    Box::pin(run_node(&options, api, Platform::default(), || ())).await
 }
 
-/// The same, and calls `on_ready` once the node is up.
+/// Runs the agent on a machine of which parts are simulated.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_on(options: UpOptions, platform: Platform) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async move { Box::pin(run_node(&options, None, platform, || ())).await })
+}
+
+/// Runs the agent, and calls `on_ready` once the node is up.
 pub(crate) async fn run_node(
     options: &UpOptions,
     api: Option<ApiListener>,
+    platform: Platform,
     on_ready: impl FnOnce(),
 ) -> Result<()> {
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let random =
         StdRng::try_from_rng(&mut SysRng).context("cannot get random data from the system")?;
-    let mut agent = Agent::start(options, api, clock, random).await?;
+    let mut agent = Agent::start(options, api, &platform, random).await?;
     on_ready();
     agent.greet(options);
     node::systemd::notify("READY=1");
-    let why = agent.wait(options).await;
+    let why = platform.shutdown.run_until_cancelled(agent.wait(options)).await;
+    let why = why.unwrap_or(Ok(End::Told));
     // Otherwise systemd would end the process that takes this one's place.
     if !why.as_ref().is_err_and(anyhow::Error::is::<PoolFailed>) {
         node::systemd::notify("STOPPING=1");
@@ -203,14 +214,15 @@ impl Agent {
     async fn start(
         options: &UpOptions,
         api: Option<ApiListener>,
-        clock: Arc<dyn Clock>,
+        platform: &Platform,
         mut random: StdRng,
     ) -> Result<Self> {
+        let clock = Arc::clone(&platform.clock);
         // Whoever has the socket has the node: taken first, so that a second agent changes nothing.
         let socket = ApiSocket::bind(&options.socket).await?;
         let (http, api) = (bind_http(options.http)?, api.map(Listener::bind).transpose()?);
         let state_dir = StateDir::open(options, &*clock, &mut random).await?;
-        let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), &clock)?;
+        let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), platform)?;
         let supervisor = Supervisor::new(Arc::clone(&clock), BackOff::default())
             .map_err(|e| anyhow!("invalid supervisor settings: {e}"))?;
         let rpc_server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));
@@ -228,6 +240,7 @@ impl Agent {
             witness: options.witness,
             stored: if options.witness { storage.backend.volumes()? } else { Vec::new() },
             quarantine: QuarantineConfig { after: options.quarantine_after },
+            state_disk: platform.state_disk.clone(),
             leases,
             answers: rpc_server.clone(),
             containers: DockerStatus::look(options.docker.clone()).await,
@@ -236,11 +249,16 @@ impl Agent {
         };
         let (plane, control) = control_plane::start(&state_dir, setup).await?;
         LOG_NAMES.get_or_init(|| Names::of(&plane.map));
-        let engine =
-            deadlines::engine_and_guard(options, &state_dir, &plane, &supervisor, &clock, fencing);
+        let engine = deadlines::engine_and_guard(
+            options,
+            &state_dir,
+            &plane,
+            &supervisor,
+            platform,
+            fencing,
+        );
         let stores = (&state_dir, &storage);
-        let started =
-            build_context(options, stores, &plane, engine, Arc::clone(&clock), random).await;
+        let started = build_context(options, stores, &plane, engine, platform, random).await;
         let (cx, guard, data) = match started {
             Ok(started) => started,
             Err(error) => {
@@ -252,7 +270,9 @@ impl Agent {
         if is_new_cluster(&cx, &state_dir, options) {
             migration::relief::enable(&cx);
         }
-        network::start(&supervisor, &cx, is_alone(&state_dir, options)).await;
+        if platform.engine.is_none() {
+            network::start(&supervisor, &cx, is_alone(&state_dir, options)).await;
+        }
         rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, .. } = storage;
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);

@@ -47,7 +47,12 @@ const READER_GONE: u8 = 141;
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+    main_with(std::env::args_os().collect())
+}
+
+/// Runs a command line, which begins with the program's name.
+#[must_use]
+pub fn main_with(mut arguments: Vec<OsString>) -> ExitCode {
     if let Some(outcome) = local::own_use(&arguments) {
         return outcome.unwrap_or_else(|error| failed(&error::of_any(&error), false));
     }

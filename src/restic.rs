@@ -20,11 +20,13 @@ mod access;
 mod keep;
 mod output;
 mod priority;
+mod store;
 
 use crate::api::{ApiError, ErrorCode};
 pub(crate) use access::{Access, Credentials, Key, Location};
 pub(crate) use keep::Keep;
 use output::Output;
+pub use store::{BackupCall, BackupStore};
 
 /// The first release whose exit codes tell a missing repository, a lock and a wrong key apart.
 const MIN_VERSION: [u32; 3] = [0, 17, 1];
@@ -179,6 +181,8 @@ impl Call {
 #[derive(Clone)]
 pub(crate) struct Restic {
     pub(crate) program: PathBuf,
+    /// Runs the calls in place of the program.
+    pub(crate) store: Option<Arc<dyn BackupStore>>,
     pub(crate) access: Access,
     /// The repository's name below the location.
     pub(crate) name: String,
@@ -227,6 +231,9 @@ impl Restic {
 
     /// Returns the last line of JSON that is not progress.
     pub(crate) async fn run(&self, mut call: Call) -> Result<Bytes, ResticError> {
+        if let Some(store) = &self.store {
+            return Box::pin(store::run(&**store, &self.url(), call)).await;
+        }
         let mut child = self
             .command(&call)
             .spawn()

@@ -83,6 +83,9 @@ pub(crate) async fn store(cx: &Context, changes: Vec<Annotation>) -> Result<(), 
 }
 
 pub(crate) async fn program(cx: &Context) -> Result<std::path::PathBuf, ApiError> {
+    if cx.backups.store.is_some() {
+        return Ok("restic".into());
+    }
     restic::installed().await.map(|(path, _)| path).map_err(|why| {
         ApiError::new(ErrorCode::FileMissing, format!("{why} on {}", cx.name))
             .hint(restic::INSTALL_HINT)
@@ -104,6 +107,7 @@ pub(crate) async fn open(
     }
     Ok(Restic {
         program,
+        store: cx.backups.store.clone(),
         access,
         name: CLUSTER.to_owned(),
         directory,

@@ -17,6 +17,7 @@ pub(crate) mod image_store;
 mod last_contact;
 pub mod map_repair;
 pub(crate) mod outbound;
+pub(crate) mod platform;
 pub(crate) mod removed;
 mod role;
 mod seeds;

@@ -22,6 +22,7 @@ use crate::agent::node::certificate::Certificate;
 use crate::agent::node::control_plane::{ControlPlane, in_use};
 use crate::agent::node::data_dialer::DataDialer;
 use crate::agent::node::image_store::ImageStore;
+use crate::agent::node::platform::Platform;
 use crate::agent::node::removed::RemovedFlag;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::node::storage::{self, Storage};
@@ -54,9 +55,10 @@ pub(crate) async fn build_context<G>(
     (state_dir, storage): (&StateDir, &Storage),
     plane: &ControlPlane,
     open_engine: impl Future<Output = Result<(Arc<dyn Engine>, G, Admitted)>>,
-    clock: Arc<dyn Clock>,
+    platform: &Platform,
     mut random: StdRng,
 ) -> Result<(Arc<Context>, G, (Endpoint, Peers))> {
+    let clock = Arc::clone(&platform.clock);
     let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
     let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
@@ -106,7 +108,10 @@ pub(crate) async fn build_context<G>(
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
         takeover_journals: state_dir.folder.join("takeovers"),
-        backups: state::backups::BackupState::new(&state_dir.folder)?,
+        backups: state::backups::BackupState::new(
+            &state_dir.folder,
+            platform.backup_store.clone(),
+        )?,
         readiness: readiness::Readiness::default(),
         runs: state::lifecycle::Runs::default(),
         update_failures: state::updates::UpdateFailures::default(),

@@ -55,7 +55,9 @@ pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
         }
     };
     let runtime = runtime()?;
-    let outcome = runtime.block_on(Box::pin(crate::agent::run_node(&options, api, on_ready)));
+    let running =
+        crate::agent::run_node(&options, api, crate::agent::Platform::default(), on_ready);
+    let outcome = runtime.block_on(Box::pin(running));
     if let Some(error) = outcome.as_ref().err().filter(|error| needs_restart(error)) {
         tracing::warn!("restarting: {error}");
         drop(log);

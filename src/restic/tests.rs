@@ -12,7 +12,15 @@ fn restic() -> Restic {
         upload_limit: Some(1500),
     };
     let (program, name, directory) = ("restic".into(), "cluster".into(), "/work".into());
-    Restic { program, access, name, directory, is_background: false, observer: Arc::new(drop) }
+    Restic {
+        program,
+        store: None,
+        access,
+        name,
+        directory,
+        is_background: false,
+        observer: Arc::new(drop),
+    }
 }
 
 #[test]

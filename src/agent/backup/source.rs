@@ -29,6 +29,11 @@ pub(super) fn while_mounted(
 ) -> Result<(), BackendError> {
     let (parent, backend) = (parent(cx), Arc::clone(&cx.backend));
     let at = parent.join(DATA);
+    if cx.backups.store.is_some() {
+        // A simulation cannot mount anything.
+        drop(std::fs::remove_dir_all(&at));
+        return backend.export(volume, snapshot, &at).map(|()| work());
+    }
     let is_bound = tree.directory().is_some_and(|directory| mount_bind(directory, &at).is_ok());
     let open = Box::new(move || backend.open(volume, snapshot));
     let fuse =

@@ -78,7 +78,8 @@ pub(crate) async fn start(
     state_dir: &StateDir,
     setup: Setup,
 ) -> Result<(ControlPlane, ControlThread)> {
-    let disk = Arc::new(DiskOf(state_dir.folder.clone()));
+    let disk =
+        setup.state_disk.clone().unwrap_or_else(|| Arc::new(DiskOf(state_dir.folder.clone())));
     let config = MapConfig { disk, quarantine: setup.quarantine };
     let clock = Arc::clone(&setup.clock);
     let map = Map::open_with(state_dir.db.open_map()?, state_dir.db.store_id(), clock, config)?;

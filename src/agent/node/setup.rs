@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flocker_base::{Clock, Name, VolumeId};
 use flocker_gossip::control::Handler;
 use flocker_gossip::lease::LeaseConfig;
+use flocker_gossip::map::free_space::Disk;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 
 use super::address::Advertised;
@@ -26,6 +27,7 @@ pub(crate) struct Setup {
     /// The kind of storage that they are on.
     pub(crate) storage: Name,
     pub(crate) quarantine: QuarantineConfig,
+    pub(crate) state_disk: Option<Arc<dyn Disk>>,
     pub(crate) leases: LeaseConfig,
     pub(crate) answers: Arc<dyn Handler>,
     /// Whether containers can run here is told to the mesh.

@@ -11,6 +11,7 @@ use flocker_replicate::{
     Backend, BtrfsBackend, DirBackend, DualBackend, ReplicatorConfig, ZfsBackend,
 };
 
+use super::platform::Platform;
 use super::state_dir::engine_config;
 use crate::agent::config::UpOptions;
 use crate::agent::config::storage::StorageChoice;
@@ -56,8 +57,11 @@ impl Storage {
         home: &Path,
         options: &UpOptions,
         store: StoreId,
-        clock: &Arc<dyn Clock>,
+        Platform { clock, backend, .. }: &Platform,
     ) -> Result<Self> {
+        if let Some(backend) = backend {
+            return storage(Arc::clone(backend), home.to_owned(), backend.name().to_owned(), None);
+        }
         let opening = |kept| Opening { home, store, options, kept, clock };
         let kept = read(home)?;
         let given = &options.storage;

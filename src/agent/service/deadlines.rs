@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
 use crate::agent::node::control_plane::ControlPlane;
+use crate::agent::node::platform::Platform;
 use crate::agent::node::state_dir::{StateDir, engine_config};
 use crate::agent::state::quiesce::Renewal;
 use crate::agent::state::readiness::Admitted;
@@ -90,7 +91,7 @@ pub(crate) async fn engine_and_guard(
     state_dir: &StateDir,
     plane: &ControlPlane,
     supervisor: &Supervisor,
-    clock: &Arc<dyn Clock>,
+    Platform { clock, engine: substitute, .. }: &Platform,
     fencing: Fencing,
 ) -> Result<(Arc<dyn Engine>, Guard, Admitted)> {
     let mut engine = engine_config(&state_dir.folder)?;
@@ -134,6 +135,9 @@ pub(crate) async fn engine_and_guard(
         let (containers, clock) = (Arc::clone(&containers), Arc::clone(&asked_by));
         async move { containers.run(clock, stop).await }
     });
+    if let Some(open) = substitute {
+        return Ok((open(Arc::new(gate)), guard, admitted));
+    }
     let engine = ProcessEngine::open(engine, Arc::clone(clock), Some(Arc::new(gate)))?;
     Ok((Arc::new(engine), guard, admitted))
 }

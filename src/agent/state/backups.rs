@@ -1,6 +1,7 @@
 //! The settings and results of backups, which are annotations in the map.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use flocker_base::{Name, VolumeId, WallTime};
 use flocker_gossip::map::{Annotation, MapView};
@@ -14,7 +15,7 @@ pub(crate) mod schedule;
 use crate::agent::state::annotations::{
     BACKUP_POLICY, BACKUP_RECORD, BACKUP_RESTORE, BACKUP_SETTINGS,
 };
-use crate::restic::{Keep, Location};
+use crate::restic::{BackupStore, Keep, Location};
 use crate::transfer::backup::Policy;
 
 /// The repository of the cluster's definitions.
@@ -24,18 +25,22 @@ pub(crate) const CLUSTER: &str = "cluster";
 pub(crate) type Subject = Option<VolumeId>;
 
 /// A node writes to one volume's repository at a time. The definitions do not wait for that.
-#[derive(Debug)]
 pub(crate) struct BackupState {
     pub(crate) directory: PathBuf,
+    pub(crate) store: Option<Arc<dyn BackupStore>>,
     turns: [Mutex<()>; 2],
     /// Held while a snapshot is mounted, which outlasts a cancelled job.
     pub(crate) mount: Mutex<()>,
 }
 
 impl BackupState {
-    pub(crate) fn new(state_dir: &Path) -> std::io::Result<Self> {
+    pub(crate) fn new(
+        state_dir: &Path,
+        store: Option<Arc<dyn BackupStore>>,
+    ) -> std::io::Result<Self> {
         Ok(Self {
             directory: std::path::absolute(state_dir)?.join("backup"),
+            store,
             turns: Default::default(),
             mount: Mutex::default(),
         })

@@ -270,8 +270,9 @@ impl TestCluster {
         let open_engine =
             async { Ok((Arc::clone(&engine) as Arc<dyn Engine>, (), Admitted::default())) };
         let (options, random) = (options(directory.path()), StdRng::seed_from_u64(number.into()));
+        let platform = crate::agent::Platform::default();
         let built =
-            build_context(&options, (&state, &storage), &plane, open_engine, clock(), random);
+            build_context(&options, (&state, &storage), &plane, open_engine, &platform, random);
         let (cx, (), (endpoint, peers)) = built.await.expect("builds the context");
 
         let server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use flocker_base::{Clock as _, Name, SystemClock};
+use flocker_base::Name;
 use futures_util::{StreamExt as _, stream};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{CHANGING, Context, NOTHING_CHANGED, confirm, unless_interrupted};
 use crate::api::client::Client;
@@ -137,7 +137,7 @@ async fn promote_all(
         let requests: Vec<_> =
             plan.volumes.iter().filter_map(|volume| promotion(volume, args)).cloned().collect();
         let Some(first) = requests.first() else { return Ok(plan.volumes) };
-        if deadline.is_some_and(|deadline| SystemClock.boot() >= deadline) {
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             // The trash must not hold up the rest: a node of release 0.3 cannot promote its volumes.
             if plan
                 .volumes
@@ -163,7 +163,7 @@ async fn promote_all(
         if let Some(denied) = failure.take_if(|error| error.code == ErrorCode::NotPermitted) {
             return Err(denied);
         }
-        deadline.get_or_insert(SystemClock.boot() + args.timeout);
+        deadline.get_or_insert(Instant::now() + args.timeout);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -175,7 +175,7 @@ async fn await_services(
     left: &BTreeSet<Name>,
     timeout: Duration,
 ) -> Result<Vec<String>, ApiError> {
-    let deadline = SystemClock.boot() + timeout;
+    let deadline = Instant::now() + timeout;
     loop {
         let status = client.status().await?;
         let down = status.services.iter().filter(|service| {
@@ -184,7 +184,7 @@ async fn await_services(
                 && service.volume.as_ref().is_none_or(|volume| !left.contains(volume))
         });
         let down: Vec<_> = down.map(|service| format!("service {}", service.name)).collect();
-        if down.is_empty() || SystemClock.boot() >= deadline {
+        if down.is_empty() || Instant::now() >= deadline {
             return Ok(down);
         }
         sleep(POLL_INTERVAL).await;

@@ -1,0 +1,81 @@
+//! What users rely on. The checks see what a user could: containers, their files, exit codes and status.
+
+use std::time::Duration;
+
+use flocker_simulator::now;
+use serde::{Deserialize, Serialize};
+
+pub(crate) mod data;
+pub(crate) mod promises;
+pub(crate) mod settled;
+
+use crate::cluster;
+use crate::history::{Effect, history};
+use crate::machine::containers::Container;
+use crate::projects::STORE;
+
+/// An agent cannot know of a fault that is younger than this.
+const NOTICE: Duration = Duration::from_secs(4);
+/// How long after a command has returned its containers may still be stopping.
+const STOPPING: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Check {
+    NoPanic,
+    /// No node writes to a volume after a later master has.
+    OneWriter,
+    /// Writes are lost only on request, or in a failover, which loses the last seconds.
+    NoDataLost,
+    /// What a failover has lost is still in a branch.
+    LostWritesKept,
+    /// No unforced command stops a member that a majority needs.
+    MajorityKept,
+    ScheduledRunOnce,
+    SuccessHappened,
+    RefusalChangedNothing,
+    /// While status shows no problem, any node can die.
+    FailoverAsPromised,
+    /// After the last fault, commands work, status is true, and nothing is left over.
+    Converges,
+    /// All services of a settled project run the same release.
+    OneRelease,
+    /// No service runs a release whose deployment was refused.
+    RefusedReleaseNeverRuns,
+}
+
+impl Check {
+    /// These fail until a deployment takes effect as a whole.
+    pub(crate) const DEFERRED: &[Self] = &[Self::OneRelease, Self::RefusedReleaseNeverRuns];
+}
+
+pub(crate) fn on_start(container: &Container) {
+    let mut history = history();
+    history.releases.entry(container.release).or_insert(now());
+    let launch = &container.launch;
+    if let Some(time) = launch.environment.get("FLOCKER_SCHEDULED_AT")
+        && !history.scheduled_runs.insert((launch.service, launch.epoch.generation, time.clone()))
+    {
+        let text = format!("{} ran twice for {time}", container.service);
+        history.violate(Check::ScheduledRunOnce, container.service.project, text);
+    }
+}
+
+/// An agent is about to stop a container.
+pub(crate) fn on_stop(container: &Container) {
+    let is_member = |member: &Container| member.service.project == STORE && member.serves();
+    if !is_member(container) || cluster::containers().into_iter().filter(is_member).count() != 2 {
+        return;
+    }
+    let mut history = history();
+    let is_unnoticed =
+        history.actions.iter().any(|action| action.is_fault() && action.began + NOTICE > now());
+    let is_forced = history.has_cause(
+        Effect::Stop,
+        STORE,
+        data::disturbed_since(&history, now()).saturating_sub(STOPPING),
+    ) || history.has_cause(Effect::Override, STORE, Duration::ZERO);
+    if !is_unnoticed && !is_forced {
+        let text = format!("{} was stopped while another member was down", container.service);
+        history.violate(Check::MajorityKept, STORE, text);
+    }
+}

@@ -1,0 +1,147 @@
+//! Success means that it happened, and a refusal changed nothing.
+
+use std::time::Duration;
+
+use flocker_simulator::now;
+use tokio::time::sleep;
+
+use super::{Check, STOPPING, data};
+use crate::cluster::{self, TICK};
+use crate::history::{Action, Effect, Outcome, history};
+use crate::machine::containers::Container;
+use crate::projects::Service;
+
+/// How long the effects of a command may go on after it has returned.
+const AFTERMATH: Duration = Duration::from_secs(40);
+
+/// What is true at some moment between a command's start and its success. Another command may undo it at once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Promise {
+    /// No server of the project runs another release.
+    Released(u32),
+    Stopped(Service),
+    Restarted(Service),
+    /// If the service runs, then on this node.
+    On(Service, usize),
+    /// Nothing serves on this node.
+    Drained(usize),
+    Imported(Service),
+    /// A one-off container runs.
+    Ran,
+}
+
+pub(crate) struct Watch {
+    number: usize,
+    action: Action,
+    /// Until it has been seen to hold.
+    pending: Option<Promise>,
+    before: Vec<Container>,
+}
+
+impl Watch {
+    pub(crate) fn new(number: usize, promise: Option<Promise>) -> Self {
+        let action = history().actions[number].clone();
+        Self { number, action, pending: promise, before: cluster::containers() }
+    }
+
+    pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        while self.pending.is_some() {
+            self.look(false);
+            if let Ok(result) = tokio::time::timeout(TICK * 2, &mut work).await {
+                return result;
+            }
+        }
+        work.await
+    }
+
+    /// A service that does not run counts only after the command, which may stop it on the way.
+    fn look(&mut self, has_ended: bool) {
+        let mut all = cluster::containers();
+        all.retain(|own| {
+            self.action.concerns(own.service.project) && !own.is_fenced && !own.is_stopping
+        });
+        let each = |service: Service, test: &dyn Fn(&Container) -> bool| {
+            let mut own = all.iter().filter(|own| own.service == service).peekable();
+            (has_ended || own.peek().is_some()) && own.all(test)
+        };
+        self.pending.take_if(|promise| match *promise {
+            Promise::Released(release) => {
+                has_ended && all.iter().all(|own| own.is_job() || own.release == release)
+            }
+            Promise::Stopped(service) => all.iter().all(|own| own.service != service),
+            Promise::Restarted(service) => each(service, &|own| own.started >= self.action.began),
+            Promise::On(service, node) => each(service, &|own| own.node == node),
+            Promise::Drained(node) => all.iter().all(|own| own.node != node || !own.serves()),
+            Promise::Imported(service) => {
+                each(service, &|own| own.data().join("imported").exists())
+            }
+            Promise::Ran => {
+                all.iter().any(|own| own.service.name == "task" && own.started >= self.action.began)
+            }
+        });
+    }
+
+    /// The command has succeeded.
+    pub(crate) async fn verify(mut self) {
+        let ended = now();
+        while self.pending.is_some() && now() < ended + STOPPING {
+            self.look(true);
+            sleep(TICK).await;
+        }
+        let Some(promise) = self.pending else { return };
+        let Action { project, began, text, .. } = self.action;
+        let mut history = history();
+        // A node that is cut off keeps its containers without volumes, and what an overridden one does is unknown.
+        let is_stateless = match promise {
+            Promise::Stopped(service) | Promise::Restarted(service) => service.volume().is_none(),
+            Promise::Released(_) | Promise::Drained(_) => true,
+            _ => false,
+        };
+        let is_disturbed = data::disturbed_since(&history, ended) < ended;
+        if (is_stateless && is_disturbed)
+            || history.has_cause(Effect::Override, project, Duration::ZERO)
+        {
+            return;
+        }
+        let has_rival = history.causes(Effect::Redefine, project, began, now()).count() > 1;
+        let check = if has_rival && matches!(promise, Promise::Released(_)) {
+            Check::OneRelease
+        } else {
+            Check::SuccessHappened
+        };
+        history.violate(
+            check,
+            project,
+            format!("#{} '{text}' succeeded, but {promise:?} was never true", self.number),
+        );
+    }
+
+    /// The command was refused. If nothing else has happened, all containers still serve.
+    pub(crate) fn verify_refusal(self) {
+        let after = cluster::containers();
+        let remains =
+            |old: &&Container| after.iter().any(|new| new.group == old.group && new.serves());
+        let mut history = history();
+        for old in self.before.iter().filter(|old| old.serves() && !remains(old)) {
+            let explains = |other: &Action| {
+                let since = if other.outcome == Outcome::Done {
+                    self.action.began.saturating_sub(AFTERMATH)
+                } else {
+                    Duration::ZERO
+                };
+                other.outcome != Outcome::Refused
+                    && other.name != "upkeep"
+                    && other.concerns(old.service.project)
+                    && other.overlaps(since, now())
+            };
+            if !history.actions.iter().any(explains) {
+                let text = format!(
+                    "#{} '{}' was refused, but stopped {}",
+                    self.number, self.action.text, old.service
+                );
+                history.violate(Check::RefusalChangedNothing, old.service.project, text);
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Compares status with what really runs, in a cluster without faults.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flocker::api::{Liveness, ServiceState, Severity, Status, VolumeState};
+use flocker_replicate::Backend as _;
+
+use super::Check;
+use crate::cluster::{self, within};
+use crate::faults::{POWER_LOSS, PROBE};
+use crate::history::{Effect, history};
+use crate::machine::Machine;
+use crate::machine::containers::Container;
+use crate::random::pick;
+
+const FAILOVER_LIMIT: Duration = Duration::from_secs(90);
+
+pub(crate) async fn status(machine: &Machine) -> Result<Status, String> {
+    machine
+        .client()
+        .status()
+        .await
+        .map_err(|error| format!("{} has no status: {error}", machine.name))
+}
+
+/// The machines that have joined, and have not been removed.
+pub(crate) fn members(status: &Status) -> Vec<&'static Machine> {
+    let mut all = cluster::machines();
+    all.retain(|machine| {
+        status
+            .nodes
+            .iter()
+            .any(|node| node.name.as_str() == machine.name && node.liveness != Liveness::Removed)
+    });
+    all
+}
+
+fn service_id(container: &Container) -> flocker_base::ServiceId {
+    container.launch.one_of.map_or(container.launch.service, |instance| instance.service)
+}
+
+/// Fails with what is still under way or untrue, as any node sees it.
+pub(crate) async fn is_quiet() -> Result<Status, String> {
+    let first = status(cluster::first()).await?;
+    is_true(&first)?;
+    for machine in &members(&first)[1..] {
+        is_true(&status(machine).await?).map_err(|why| format!("on {}: {why}", machine.name))?;
+    }
+    Ok(first)
+}
+
+fn is_true(status: &Status) -> Result<(), String> {
+    if let Some(node) = status
+        .nodes
+        .iter()
+        .find(|node| !matches!(node.liveness, Liveness::Live | Liveness::Removed))
+    {
+        return Err(format!("{} is {:?}", node.name, node.liveness));
+    }
+    if let Some(operation) = status.operations.first() {
+        return Err(format!("'{}' is at '{}'", operation.text, operation.step));
+    }
+    let mut containers = cluster::containers();
+    for service in &status.services {
+        let own: Vec<_> = containers.extract_if(.., |own| service_id(own) == service.id).collect();
+        let is_there = |own: &Container| {
+            service.volume.is_none()
+                || service
+                    .node
+                    .as_ref()
+                    .is_some_and(|node| node.as_str() == format!("n{}", own.node + 1))
+        };
+        let is_right = match service.state {
+            ServiceState::Running => {
+                own.len() == service.wanted.map_or(1, usize::from)
+                    && own.iter().all(|own| own.serves() && is_there(own))
+            }
+            ServiceState::Stopped
+            | ServiceState::Completed
+            | ServiceState::Failed
+            | ServiceState::Waiting => own.is_empty(),
+            _ => false,
+        };
+        if !is_right {
+            let nodes: Vec<_> = own.iter().map(|own| own.node + 1).collect();
+            return Err(format!(
+                "{} is {:?}, and has containers on the nodes {nodes:?}",
+                service.name, service.state
+            ));
+        }
+    }
+    match containers.first() {
+        Some(extra) => Err(format!("{} is left over on n{}", extra.service, extra.node + 1)),
+        None => Ok(()),
+    }
+}
+
+/// Fails with a problem that status shows.
+pub(crate) fn has_no_problem(status: &Status) -> Result<(), String> {
+    let is_past = |text: &str| {
+        ["branch", "crashed", "backup", "job ", "replica(s)", "majority"]
+            .iter()
+            .any(|word| text.contains(word))
+    };
+    match status
+        .attention
+        .iter()
+        .find(|problem| problem.severity == Severity::Critical || !is_past(&problem.text))
+    {
+        Some(problem) => Err(format!("status says: {} ({:?})", problem.text, problem.command)),
+        None => Ok(()),
+    }
+}
+
+/// Fails with a volume that is writable on another node than its master, or that the cluster does not know.
+pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
+    for volume in &status.volumes {
+        let is_writable = |machine: &&Machine| {
+            machine.storage.iter().any(|backend| matches!(backend.live(volume.id), Ok(Some(_))))
+        };
+        let writers: Vec<_> = members(status)
+            .into_iter()
+            .filter(is_writable)
+            .map(|machine| machine.name.as_str())
+            .collect();
+        if volume.state != VolumeState::Active
+            || !writers.iter().copied().eq(volume.master.iter().map(|node| node.as_str()))
+        {
+            return Err(format!(
+                "volume {} is {:?} on {:?}, and writable on {writers:?}",
+                volume.name, volume.state, volume.master
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// For a project that only deployments have changed.
+pub(crate) fn one_release(project: &'static str) {
+    let serving = cluster::containers()
+        .into_iter()
+        .filter(|own| own.service.project == project && own.serves());
+    let releases: BTreeSet<_> = serving.map(|own| own.release).collect();
+    let mut history = history();
+    let is_whole = history
+        .causes(Effect::Redefine, project, Duration::ZERO, Duration::MAX)
+        .all(|action| action.text.contains(" deploy "));
+    if is_whole && releases.len() > 1 {
+        history.violate(
+            Check::OneRelease,
+            project,
+            format!("{project} runs the releases {releases:?}"),
+        );
+    }
+}
+
+/// Kills a node, and waits for what status has said would survive that.
+pub(crate) async fn probe_failover(status: &Status) {
+    let can_fail_over =
+        |name| status.volumes.iter().any(|volume| volume.name == name && volume.can_fail_over);
+    let running = status.services.iter().filter(|service| service.state == ServiceState::Running);
+    let promised: Vec<_> =
+        running.filter(|service| service.volume.clone().is_none_or(can_fail_over)).collect();
+    let have_returned = async || {
+        let containers = cluster::containers();
+        let down = promised.iter().find(|service| {
+            !containers.iter().any(|own| service_id(own) == service.id && own.serves())
+        });
+        down.map_or(Ok(()), |service| Err(format!("{} did not fail over", service.name)))
+    };
+    let victim = pick(members(status));
+    if let Err(why) =
+        POWER_LOSS.named(PROBE).during(victim, within(FAILOVER_LIMIT, have_returned)).await
+    {
+        history().violate(Check::FailoverAsPromised, "", why);
+    }
+}

@@ -1,0 +1,173 @@
+//! What goes wrong. Each fault hits one machine for a while, and then ends.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_simulator::{now, set_loss};
+use tokio::time::sleep;
+
+use crate::cluster::machines;
+use crate::history::{Effect, Outcome, history};
+use crate::machine::Machine;
+use crate::machine::containers::KILLED;
+use crate::random::{chance, pick, seconds, try_pick};
+
+pub(crate) const KILLED_CLIENT: &str = "killed client";
+/// The loss of a node while status shows no problem.
+pub(crate) const PROBE: &str = "failover probe";
+
+/// The machines that have a fault now.
+static AFFECTED: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+/// Begins a fault, and returns what ends it.
+type Inject = fn(&'static Machine) -> Box<dyn FnOnce()>;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Fault {
+    name: &'static str,
+    effects: &'static [Effect],
+    inject: Inject,
+}
+
+const fn fault(name: &'static str, inject: Inject) -> Fault {
+    Fault { name, effects: &[Effect::Fault], inject }
+}
+
+pub(crate) const POWER_LOSS: Fault = fault("power loss", |machine| {
+    machine.reboot();
+    keep_down(machine)
+});
+pub(crate) const ISOLATION: Fault = fault("isolation", |machine| cut(&[machine], &machines(), 1.0));
+
+pub(crate) const ALL: [Fault; 15] = [
+    POWER_LOSS,
+    ISOLATION,
+    fault("agent crash", |machine| {
+        machine.kill_agent();
+        keep_down(machine)
+    }),
+    Fault {
+        name: "agent restart",
+        effects: &[Effect::Fault, Effect::Stop],
+        inject: |machine| {
+            machine.state().agent.iter().for_each(|agent| agent.shutdown.cancel());
+            keep_down(machine)
+        },
+    },
+    fault("agent pause", |machine| {
+        let agent = machine.state().agent.clone();
+        agent.iter().for_each(|agent| agent.process.set_paused(true));
+        Box::new(move || agent.iter().for_each(|agent| agent.process.set_paused(false)))
+    }),
+    fault("partition", |machine| cut(&[machine, partner(machine)], &machines(), 1.0)),
+    fault("broken link", |machine| cut(&[machine], &[partner(machine)], 1.0)),
+    fault("one-way link", |machine| {
+        let to = partner(machine).address;
+        set_loss(machine.address, to, 1.0);
+        Box::new(move || set_loss(machine.address, to, 0.0))
+    }),
+    fault("packet loss", |machine| cut(&[machine], &machines(), 0.2)),
+    fault("clock jump", |machine| {
+        let offset = pick([5, 90, 7200]) * if chance(0.7) { 1 } else { -1 };
+        history().note("", &format!("  by {offset} s"));
+        machine.host.set_clock_offset(offset * 1000);
+        Box::new(|| machine.host.set_clock_offset(0))
+    }),
+    fault("full disk", |machine| {
+        machine.set_disk_full(true);
+        Box::new(|| machine.set_disk_full(false))
+    }),
+    fault("slow disk", |machine| {
+        machine.host.set_slow_disk(true);
+        Box::new(|| machine.host.set_slow_disk(false))
+    }),
+    fault("slow Docker", |machine| {
+        machine.state().docker_delay = seconds(0.5..12.0);
+        Box::new(|| machine.state().docker_delay = Duration::ZERO)
+    }),
+    fault("registry outage", |machine| {
+        machine.state().is_registry_down = true;
+        Box::new(|| machine.state().is_registry_down = false)
+    }),
+    fault("container crash", |machine| {
+        let mut containers = machine.containers();
+        if let Some(id) = try_pick(containers.running.keys().copied()) {
+            containers.end(id, KILLED);
+        }
+        Box::new(|| ())
+    }),
+];
+
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    ALL.into_iter().map(|fault| fault.name).chain([KILLED_CLIENT])
+}
+
+fn keep_down(machine: &'static Machine) -> Box<dyn FnOnce()> {
+    machine.state().down_until = Duration::MAX;
+    Box::new(|| machine.state().down_until = now())
+}
+
+fn partner(machine: &Machine) -> &'static Machine {
+    let other = pick(machines().into_iter().filter(|other| other.index != machine.index));
+    history().note("", &format!("  with {}", other.name));
+    other
+}
+
+/// Loses a share of the datagrams between a group and those of the others that are not in it.
+fn cut(group: &[&Machine], others: &[&Machine], loss: f64) -> Box<dyn FnOnce()> {
+    let outside = others.iter().filter(|other| group.iter().all(|own| own.index != other.index));
+    let links: Vec<_> =
+        outside.flat_map(|other| group.iter().map(|own| (own.address, other.address))).collect();
+    let set = move |loss| {
+        for (a, b) in &links {
+            set_loss(*a, *b, loss);
+            set_loss(*b, *a, loss);
+        }
+    };
+    set(loss);
+    Box::new(move || set(0.0))
+}
+
+impl Fault {
+    pub(crate) const fn named(self, name: &'static str) -> Self {
+        Self { name, ..self }
+    }
+
+    /// Lets the fault last while `work` runs.
+    pub(crate) async fn during<T>(
+        self,
+        machine: &'static Machine,
+        work: impl Future<Output = T>,
+    ) -> T {
+        locked(&AFFECTED).insert(machine.index);
+        let number = history().begin(
+            self.name,
+            "",
+            self.effects,
+            format!("{}: FAULT {}", machine.name, self.name),
+        );
+        let heal = (self.inject)(machine);
+        let result = work.await;
+        heal();
+        history().end(number, Outcome::Done, "ends");
+        locked(&AFFECTED).remove(&machine.index);
+        result
+    }
+}
+
+/// Injects one fault after another until the given time.
+pub(crate) async fn run(enabled: &[Fault], until: Duration) {
+    loop {
+        sleep(seconds(1.0..15.0).min(until.saturating_sub(now()))).await;
+        if now() >= until {
+            return;
+        }
+        let healthy =
+            machines().into_iter().filter(|machine| !locked(&AFFECTED).contains(&machine.index));
+        if let Some(machine) = try_pick(healthy) {
+            pick(enabled).during(machine, sleep(seconds(1.0..30.0))).await;
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! A server: its disks, its Docker and guard, and the agent's process, which is restarted when it ends.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use flocker::agent::Platform;
+use flocker::agent::config::UpOptions;
+use flocker::agent::config::storage::StorageChoice;
+use flocker::api::client::Client;
+use flocker_base::Name;
+use flocker_base::sync::locked;
+use flocker_gossip::map::free_space::Disk;
+use flocker_replicate::backend::memory::{MemoryBackend, Operation};
+use flocker_replicate::{DualBackend, PoolSpace};
+use flocker_simulator::{Host, Process, guard, now};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) mod containers;
+pub(crate) mod docker;
+mod engine;
+mod restic;
+
+use crate::history::history;
+use containers::Containers;
+
+const DISK_BYTES: u64 = 100 << 30;
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+pub(crate) struct Machine {
+    pub(crate) index: usize,
+    pub(crate) name: String,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) host: &'static Host,
+    directory: PathBuf,
+    join: Option<String>,
+    /// The pool, and the plain directories.
+    pub(crate) storage: [Arc<MemoryBackend>; 2],
+    state: Mutex<State>,
+    containers: Mutex<Containers>,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) agent: Option<Agent>,
+    /// The agent is not started before this.
+    pub(crate) down_until: Duration,
+    pub(crate) is_disk_full: bool,
+    /// Added to each answer of Docker.
+    pub(crate) docker_delay: Duration,
+    pub(crate) is_registry_down: bool,
+    pub(crate) images: docker::Images,
+}
+
+#[derive(Clone)]
+pub(crate) struct Agent {
+    pub(crate) process: Process,
+    pub(crate) shutdown: CancellationToken,
+    has_ended: bool,
+}
+
+impl Machine {
+    pub(crate) fn create(index: u8, join: Option<String>) -> &'static Self {
+        let name = format!("n{}", index + 1);
+        let directory = std::path::absolute(&name).expect("there is a working directory");
+        let address = Ipv4Addr::new(192, 0, 2, index + 1);
+        let machine: &Self = Box::leak(Box::new(Self {
+            index: index.into(),
+            name,
+            address,
+            host: Host::new(address, directory.clone()),
+            directory,
+            join,
+            storage: [(); 2].map(|()| Arc::new(MemoryBackend::new().expect("it is created"))),
+            state: Mutex::default(),
+            containers: Mutex::new(Containers::new(index.into())),
+        }));
+        machine.reboot();
+        machine.set_disk_full(false);
+        let guard = guard::serve(&machine.directory, |agent, request| {
+            machine.containers().ask_guard(agent, request)
+        });
+        tokio::spawn(guard.expect("it listens"));
+        tokio::spawn(docker::serve(machine, &machine.options().docker));
+        machine
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.state)
+    }
+
+    pub(crate) fn containers(&self) -> MutexGuard<'_, Containers> {
+        locked(&self.containers)
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.directory.join("api.sock")
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        Client::new(self.socket(), Duration::from_secs(10))
+    }
+
+    pub(crate) fn set_disk_full(&self, is_full: bool) {
+        self.state().is_disk_full = is_full;
+        let free_bytes = if is_full { 0 } else { DISK_BYTES / 2 };
+        for backend in &self.storage {
+            backend.set_space(PoolSpace { used_bytes: DISK_BYTES - free_bytes, free_bytes });
+            for operation in [Operation::Snapshot, Operation::Receive] {
+                backend.fail(operation, if is_full { u32::MAX } else { 0 });
+            }
+        }
+    }
+
+    pub(crate) fn kill_agent(&self) {
+        if let Some(agent) = self.state().agent.take() {
+            agent.process.kill();
+        }
+        fs::remove_file(self.socket()).ok();
+    }
+
+    /// Ends all that runs. What has been written stays.
+    pub(crate) fn reboot(&self) {
+        self.kill_agent();
+        *self.containers() = Containers::new(self.index);
+        let directory = self.directory.join("proc/sys/kernel/random");
+        let id = format!("{:08x}-0000-4000-8000-000000000000\n", rand::random::<u32>());
+        fs::create_dir_all(&directory)
+            .and_then(|()| fs::write(directory.join("boot_id"), id))
+            .expect("it is written");
+    }
+
+    pub(crate) fn tick(&'static self) {
+        let mut state = self.state();
+        self.containers().tick(state.is_disk_full);
+        if state.agent.as_ref().is_some_and(|agent| agent.has_ended) {
+            state.down_until = state.down_until.max(now() + RESTART_DELAY);
+            drop(state);
+            self.kill_agent();
+        } else if state.agent.is_none() && now() >= state.down_until {
+            let shutdown = CancellationToken::new();
+            let signal = shutdown.clone();
+            let process = self.host.spawn(&self.name, || self.run_agent(signal));
+            state.agent = Some(Agent { process, shutdown, has_ended: false });
+        }
+    }
+
+    fn run_agent(&'static self, shutdown: CancellationToken) {
+        let [pool, plain] = self.storage.clone();
+        let mut platform = Platform::default();
+        platform.clock = Arc::new(self.containers().clock);
+        platform.backend = Some(Arc::new(DualBackend::new(pool, plain).expect("it opens")));
+        platform.engine = Some(Box::new(move |gate| engine::open(self, gate)));
+        platform.state_disk = Some(Arc::new(StateDisk(self.index)));
+        platform.backup_store = Some(Arc::new(restic::Restic));
+        platform.shutdown = shutdown;
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it starts");
+        if let Err(error) = runtime.block_on(flocker::agent::run_on(self.options(), platform)) {
+            history().note("", &format!("{}: the agent failed: {error:#}", self.name));
+        }
+        self.state().agent.as_mut().expect("this is it").has_ended = true;
+    }
+
+    fn options(&self) -> UpOptions {
+        UpOptions {
+            join: self.join.clone(),
+            name: None,
+            default_name: Name::new(self.name.clone()).expect("a valid name"),
+            region: None,
+            zone: None,
+            witness: false,
+            state_dir: self.directory.clone(),
+            storage: StorageChoice::Auto,
+            pool_bytes: None,
+            socket: self.socket(),
+            bind: self.address.into(),
+            control_port: 4523,
+            data_port: 4524,
+            http: None,
+            https_port: 443,
+            ftp_ports: 50_000..=50_999,
+            metrics: None,
+            proxy_protocol_from: Vec::new(),
+            forwarded_from: Vec::new(),
+            client_connections: 0,
+            max_body: None,
+            response_timeout: Duration::from_secs(60),
+            advertise: None,
+            public: None,
+            lease: Duration::from_secs(3),
+            replace_after: Duration::from_secs(600),
+            docker: self.directory.join("docker.sock"),
+            plugin: None,
+            bandwidth: Vec::new(),
+            watchdog: None,
+            quarantine_after: Duration::from_secs(7 * 24 * 3600),
+            seeds: Vec::new(),
+            outside: None,
+            exit_with_parent: false,
+            style: flocker::style::Style::default(),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct StateDisk(usize);
+
+impl Disk for StateDisk {
+    fn free_bytes(&self) -> Option<u64> {
+        crate::cluster::machines()[self.0].state().is_disk_full.then_some(0)
+    }
+}

@@ -1,0 +1,248 @@
+//! A machine's containers, which outlast its agent, under the guard's real table of deadlines.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use flocker::engine::exec::Output;
+use flocker::engine::{Ended, Exit, Instance, Launch, ProcessGroup, Stop};
+use flocker::guard::table::{Action, Event, Table};
+use flocker::guard::wire::{Reply, Request};
+use flocker_base::{BootTime, Clock as _, Incarnation, ServiceId};
+use flocker_simulator::{NodeClock, now};
+use tokio::sync::{broadcast, mpsc, watch};
+
+use crate::checks;
+use crate::history::{Write, history};
+use crate::projects::Service;
+use crate::random::{millis, seconds};
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(400);
+const FROZEN_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const KILLED: Ended = Ended::Code(137);
+
+#[derive(Clone)]
+pub(crate) struct Container {
+    pub(crate) node: usize,
+    pub(crate) service: Service,
+    pub(crate) release: u32,
+    pub(crate) launch: std::sync::Arc<Launch>,
+    pub(crate) group: ProcessGroup,
+    pub(crate) started: Duration,
+    boot_time: BootTime,
+    pub(crate) is_ready: bool,
+    ready_at: Duration,
+    pub(super) has_been_ready: bool,
+    /// When and how it will exit.
+    pub(crate) exit: Option<(Duration, Ended)>,
+    pub(crate) is_stopping: bool,
+    pub(crate) is_fenced: bool,
+    /// By the agent.
+    pub(crate) is_frozen: bool,
+    pub(super) is_held_for_lease: bool,
+    pub(super) to_resume: Option<Stop>,
+    pub(super) client: Option<mpsc::Sender<Output>>,
+    next_write: Duration,
+    last_write: Option<usize>,
+}
+
+impl Container {
+    pub(crate) fn is_job(&self) -> bool {
+        self.launch.command[0] == "job"
+    }
+
+    pub(crate) fn serves(&self) -> bool {
+        self.is_ready
+            && !self.is_stopping
+            && !self.is_fenced
+            && !self.is_held_for_lease
+            && !self.is_job()
+    }
+
+    /// The directory that it has at `/data`.
+    pub(crate) fn data(&self) -> PathBuf {
+        let mut mounts =
+            self.launch.container.iter().flat_map(|container| &container.spec.options.mounts);
+        let part = mounts.find(|mount| mount.target == "/data").and_then(|mount| mount.part());
+        self.launch
+            .folder
+            .join(part.and_then(|part| part.member.as_ref()).map_or("", |member| member.as_str()))
+    }
+
+    pub(super) fn instance(&self) -> Instance {
+        Instance {
+            service: self.launch.service,
+            volume: self.launch.volume,
+            epoch: self.launch.epoch,
+            pid: self.group.leader,
+            start_ticks: self.group.start_ticks,
+            address: (std::net::Ipv4Addr::from(self.group.leader), 80).into(),
+            started: self.boot_time,
+            frozen: self.is_fenced || self.is_frozen || self.is_held_for_lease,
+            one_of: self.launch.one_of,
+            wanted_as: self.launch.wanted_as.clone(),
+            unhealthy: false,
+            may_take: Duration::ZERO,
+            to_resume: self.to_resume,
+        }
+    }
+
+    pub(super) fn note(&self, text: &str) {
+        history()
+            .note(self.service.project, &format!("  n{}: {} {text}", self.node + 1, self.service));
+    }
+
+    fn write(&mut self) {
+        let file = self.data().join(self.service.name);
+        let previous = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
+        let Launch { volume, epoch, .. } = *self.launch;
+        let write =
+            Write { previous, service: self.service, node: self.node, volume, epoch, at: now() };
+        let number = checks::data::record(write, self.last_write);
+        self.last_write = Some(number);
+        self.next_write = now() + WRITE_INTERVAL;
+        if let Err(error) = fs::write(file, number.to_string()) {
+            let text = format!("the directory of {} vanished while it ran: {error}", self.service);
+            history().violate(checks::Check::NoDataLost, self.service.project, text);
+        }
+    }
+}
+
+pub(crate) struct Containers {
+    node: usize,
+    pub(super) clock: NodeClock,
+    pub(crate) running: BTreeMap<ServiceId, Container>,
+    /// Those that the guard knows, and Docker has yet to start.
+    pub(super) starting: BTreeMap<ServiceId, ProcessGroup>,
+    guard: Table,
+    pub(super) exits: broadcast::Sender<Exit>,
+    pub(super) changed: watch::Sender<()>,
+}
+
+impl Containers {
+    pub(super) fn new(node: usize) -> Self {
+        Self {
+            node,
+            clock: NodeClock::with_uptime(seconds(5.0..100.0)),
+            running: BTreeMap::new(),
+            starting: BTreeMap::new(),
+            guard: Table::default().with_frozen_limit(FROZEN_LIMIT),
+            exits: broadcast::Sender::new(256),
+            changed: watch::Sender::new(()),
+        }
+    }
+
+    pub(super) fn start(&mut self, launch: Launch, group: ProcessGroup) -> &mut Container {
+        let mut container = Container {
+            node: self.node,
+            service: Service::of(&launch),
+            release: launch.environment["RELEASE"].parse().expect("a number"),
+            launch: launch.into(),
+            group,
+            started: now(),
+            boot_time: self.clock.boot(),
+            is_ready: false,
+            ready_at: now() + seconds(0.1..2.0),
+            has_been_ready: false,
+            exit: None,
+            is_stopping: false,
+            is_fenced: false,
+            is_frozen: false,
+            is_held_for_lease: false,
+            to_resume: None,
+            client: None,
+            next_write: now(),
+            last_write: None,
+        };
+        if container.is_job() {
+            container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(0)));
+        } else if container.launch.environment["BROKEN"] == "true" {
+            container.ready_at = Duration::MAX;
+            container.exit = Some((now() + millis(100..900), Ended::Code(1)));
+        }
+        let mounts =
+            container.launch.container.iter().flat_map(|container| &container.spec.options.mounts);
+        for member in mounts.filter_map(|mount| mount.part()?.member.as_ref()) {
+            fs::create_dir(container.launch.folder.join(member.as_str())).ok();
+        }
+        container.note(&format!("starts release {}", container.release));
+        checks::on_start(&container);
+        self.running.entry(group.service).or_insert(container)
+    }
+
+    pub(crate) fn end(&mut self, service: ServiceId, how: Ended) {
+        let Some(container) = self.running.remove(&service) else { return };
+        if !container.is_stopping {
+            container.note(&format!("exits ({how})"));
+        }
+        let Instance { volume, epoch, pid, .. } = container.instance();
+        self.exits
+            .send(Exit { service, volume, epoch, pid, how, asked: container.is_stopping })
+            .ok();
+        container.client.and_then(|client| client.try_send(Output::Ended(how)).ok());
+        self.changed.send_replace(());
+        self.step_guard(Event::Gone(container.group));
+    }
+
+    pub(super) fn ask_guard(&mut self, agent: Incarnation, request: &Request) -> Reply {
+        self.step_guard(Event::Asked(agent, request))
+    }
+
+    pub(super) fn step_guard(&mut self, event: Event<'_>) -> Reply {
+        let mut actions = Vec::new();
+        let reply = self.guard.step(self.clock.boot(), event, &mut actions);
+        for action in actions {
+            let (Action::Freeze { protected, .. }
+            | Action::Thaw { protected, .. }
+            | Action::Kill { protected, .. }) = action;
+            let group = protected.group;
+            match (
+                action,
+                self.running.get_mut(&group.service).filter(|container| container.group == group),
+            ) {
+                (Action::Freeze { .. }, Some(container)) if !container.is_fenced => {
+                    container.note("is fenced");
+                    container.is_fenced = true;
+                }
+                (Action::Thaw { keep_frozen, resume, .. }, Some(container)) => {
+                    if std::mem::take(&mut container.is_fenced) {
+                        container.note("resumes");
+                    }
+                    container.is_frozen &= keep_frozen || !resume;
+                    self.changed.send_replace(());
+                }
+                (Action::Kill { .. }, Some(_)) => self.end(group.service, Ended::Signal(9)),
+                (Action::Kill { .. }, None) => {
+                    self.starting.retain(|_, other| *other != group);
+                    self.step_guard(Event::Gone(group));
+                }
+                _ => {}
+            }
+        }
+        reply
+    }
+
+    pub(super) fn tick(&mut self, is_disk_full: bool) {
+        self.step_guard(Event::Tick);
+        let now = now();
+        let mut ended = Vec::new();
+        for (id, container) in
+            self.running.iter_mut().filter(|(_, own)| !own.is_fenced && !own.is_frozen)
+        {
+            let exit = container.exit.filter(|(at, _)| now >= *at);
+            if !container.is_ready && now >= container.ready_at {
+                container.is_ready = true;
+                self.changed.send_replace(());
+            }
+            let is_due = now >= container.next_write || exit.is_some();
+            if is_due && !is_disk_full && container.launch.command[0] == "write" {
+                container.write();
+            }
+            ended.extend(exit.map(|(_, how)| (*id, how)));
+        }
+        for (id, how) in ended {
+            self.end(id, how);
+        }
+    }
+}

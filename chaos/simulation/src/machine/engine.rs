@@ -1,0 +1,265 @@
+//! One agent's view of its machine's containers.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flocker::engine::exec::Output;
+use flocker::engine::{
+    Attached, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery,
+    Order, ProcessGroup, Session, Stats, Stop,
+};
+use flocker::guard::table::Event;
+use flocker_base::ServiceId;
+use flocker_simulator::now;
+use tokio::sync::{broadcast, mpsc};
+use tokio::time::{sleep, timeout};
+
+use super::Machine;
+use super::containers::{Container, KILLED};
+use crate::checks;
+use crate::random::{millis, seconds, within};
+
+/// Above every pid that Linux gives out.
+const FIRST_PID: u32 = 1 << 23;
+
+#[derive(Clone)]
+struct SimulatedEngine {
+    machine: &'static Machine,
+    gate: Arc<dyn LaunchGate>,
+}
+
+/// Adopts what an earlier agent has started.
+pub(super) fn open(machine: &'static Machine, gate: Arc<dyn LaunchGate>) -> Arc<dyn Engine> {
+    let mut containers = machine.containers();
+    for group in std::mem::take(&mut containers.starting).into_values() {
+        containers.step_guard(Event::Gone(group));
+    }
+    for container in containers.running.values_mut() {
+        container.is_held_for_lease = container.is_frozen;
+        container.to_resume = Some(Stop(0));
+    }
+    Arc::new(SimulatedEngine { machine, gate })
+}
+
+fn hold_for_lease(container: &mut Container) {
+    container.is_held_for_lease = true;
+    container.to_resume = Some(Stop(now().as_micros().try_into().unwrap_or(u64::MAX)));
+}
+
+impl SimulatedEngine {
+    fn with<T>(
+        &self,
+        service: ServiceId,
+        work: impl FnOnce(&mut Container) -> T,
+    ) -> Result<T, EngineError> {
+        self.machine
+            .containers()
+            .running
+            .get_mut(&service)
+            .map(work)
+            .ok_or(EngineError::NotHere { service })
+    }
+
+    async fn create(
+        self,
+        launch: Launch,
+        client: Option<mpsc::Sender<Output>>,
+    ) -> Result<Instance, EngineError> {
+        let service = launch.service;
+        if let Ok(pid) = self.with(service, |container| container.group.leader) {
+            return Err(EngineError::AlreadyRuns { service, pid });
+        }
+        let group =
+            ProcessGroup { service, leader: within(FIRST_PID..FIRST_PID * 2), start_ticks: 1 };
+        if *self.machine.containers().starting.entry(service).or_insert(group) != group {
+            return Err(EngineError::Starting { service });
+        }
+        let mut outcome = self.gate.admit(&launch, group).await;
+        if outcome.is_ok() {
+            let delay = self.machine.state().docker_delay;
+            sleep(delay + millis(100..600)).await;
+            let image = launch.container.as_ref().expect("it is a container").spec.pinned_image();
+            outcome = self
+                .machine
+                .state()
+                .images
+                .find(&image)
+                .map(drop)
+                .ok_or(format!("no such image: {image}"));
+        }
+        let mut containers = self.machine.containers();
+        if containers.starting.remove(&service) != Some(group) {
+            outcome = Err("it was killed".to_owned());
+        }
+        if let Err(reason) = outcome {
+            containers.step_guard(Event::Gone(group));
+            return Err(EngineError::Start { name: launch.name, reason });
+        }
+        let container = containers.start(launch, group);
+        container.client = client;
+        Ok(container.instance())
+    }
+
+    async fn end(&self, service: ServiceId, grace: Duration) -> Result<Exit, EngineError> {
+        let mut exits = self.exits();
+        let can_run = self.with(service, |container| {
+            if !std::mem::replace(&mut container.is_stopping, true) {
+                container.note(if grace.is_zero() { "is killed" } else { "is stopped" });
+                container.exit = Some((now() + seconds(0.05..1.5), Ended::Code(143)));
+            }
+            container.is_frozen = false;
+            !container.is_held_for_lease
+        })?;
+        let exit = async {
+            loop {
+                if let Some(exit) = exits.recv().await.ok().filter(|exit| exit.service == service) {
+                    return exit;
+                }
+            }
+        };
+        let mut exit = std::pin::pin!(exit);
+        if can_run
+            && !grace.is_zero()
+            && let Ok(exit) = timeout(grace, &mut exit).await
+        {
+            return Ok(exit);
+        }
+        self.machine.containers().end(service, KILLED);
+        Ok(exit.await)
+    }
+}
+
+#[async_trait]
+impl Engine for SimulatedEngine {
+    async fn start(&self, launch: &Launch) -> Result<Instance, EngineError> {
+        tokio::spawn(self.clone().create(launch.clone(), None)).await.expect("it ends")
+    }
+
+    async fn prepare(&self, _: &Launch) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn instances(&self) -> Vec<Instance> {
+        self.machine.containers().running.values().map(Container::instance).collect()
+    }
+
+    fn freeze(&self, service: ServiceId, hold: Hold) -> Result<(), EngineError> {
+        self.with(service, |container| {
+            container.is_frozen = true;
+            if hold == Hold::Lease {
+                hold_for_lease(container);
+            }
+        })
+    }
+
+    fn thaw(&self, service: ServiceId, hold: Hold) -> Result<(), EngineError> {
+        self.with(service, |container| {
+            if hold == Hold::Lease {
+                container.is_held_for_lease = false;
+                container.to_resume = None;
+            }
+            container.is_frozen &= container.is_held_for_lease;
+        })
+    }
+
+    fn hand_over(&self, service: ServiceId) -> Result<(), EngineError> {
+        self.with(service, hold_for_lease)
+    }
+
+    fn resumed(&self, service: ServiceId, stop: Stop) -> Result<(), EngineError> {
+        self.with(service, |container| {
+            if container.to_resume.take_if(|own| *own == stop).is_some() {
+                container.is_held_for_lease = false;
+            }
+        })
+    }
+
+    async fn stop(&self, service: ServiceId, grace: Duration) -> Result<Exit, EngineError> {
+        checks::on_stop(&self.with(service, |container| container.clone())?);
+        self.end(service, grace).await
+    }
+
+    async fn until_still(&self, _: ServiceId) {
+        std::future::pending().await
+    }
+
+    fn is_still(&self, service: ServiceId) -> bool {
+        self.with(service, |_| ()).is_err()
+    }
+
+    async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
+        self.end(service, Duration::ZERO).await
+    }
+
+    async fn ready(&self, service: ServiceId, waited: Duration) -> Result<(), EngineError> {
+        let mut changed = self.machine.containers().changed.subscribe();
+        let exit = self.with(service, |container| container.exit)?;
+        let how = exit.map_or(KILLED, |(_, how)| how);
+        let probe = |container: &mut Container| {
+            let answers = container.is_ready && !container.is_fenced && !container.is_frozen;
+            container.has_been_ready |= answers;
+            answers
+        };
+        let waiting = async {
+            while !self.with(service, probe).or(Err(EngineError::Ended {
+                service,
+                how,
+                log: PathBuf::new(),
+            }))? {
+                changed.changed().await.ok();
+            }
+            Ok(())
+        };
+        let reason = "its port is closed".to_owned();
+        timeout(waited, waiting).await.unwrap_or(Err(EngineError::NotReady {
+            service,
+            waited,
+            reason,
+            log: PathBuf::new(),
+        }))
+    }
+
+    fn has_been_ready(&self, service: ServiceId) -> bool {
+        self.with(service, |container| container.has_been_ready).unwrap_or(false)
+    }
+
+    async fn run(&self, service: ServiceId, _: &[String], _: Duration) -> Result<(), EngineError> {
+        self.with(service, |_| ())
+    }
+
+    async fn attach(&self, service: ServiceId, _: &Order) -> Result<Attached, EngineError> {
+        let (client, output) = mpsc::channel(1);
+        client.try_send(Output::Ended(Ended::Code(0))).ok();
+        self.with(service, |_| Attached { input: mpsc::channel(1).0, output })
+    }
+
+    async fn session(&self, service: ServiceId, what: &Session) -> Result<Attached, EngineError> {
+        match what {
+            Session::Exec(order, _) => self.attach(service, order).await,
+            Session::Start(launch, _) => {
+                let (client, output) = mpsc::channel(1);
+                tokio::spawn(self.clone().create(Launch::clone(launch), Some(client)))
+                    .await
+                    .expect("it ends")?;
+                Ok(Attached { input: mpsc::channel(1).0, output })
+            }
+            _ => Err(EngineError::NotHere { service }),
+        }
+    }
+
+    async fn logs(&self, _: ServiceId, _: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
+        mpsc::channel(1).1
+    }
+
+    async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError> {
+        self.with(service, |_| Stats::default())
+    }
+
+    fn exits(&self) -> broadcast::Receiver<Exit> {
+        self.machine.containers().exits.subscribe()
+    }
+}

@@ -1,0 +1,61 @@
+//! Runs whole agents, and operators with the real command line, under faults that a seed chooses.
+//!
+//! `machine` simulates what is below the agent, `operations` and `faults` generate what happens, `history` records
+//! it, and `checks` judges it. `scenario` is one seed, and `runner` gives each seed a process.
+
+#![expect(clippy::print_stdout, reason = "it reports to its user")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "its files are no state files, and its tasks end with the process"
+)]
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+mod checks;
+mod cluster;
+mod faults;
+mod history;
+mod machine;
+mod operations;
+mod projects;
+mod random;
+mod runner;
+mod scenario;
+
+#[derive(Clone, Debug, Parser)]
+struct Arguments {
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// How many seeds to run.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    count: u32,
+    /// Print the whole history, and the agents' logs with this filter, such as `info`.
+    #[arg(long, value_name = "FILTER")]
+    log: Option<String>,
+    /// Run each seed twice, and compare the traces.
+    #[arg(long)]
+    twice: bool,
+    /// Fail unless every operation and fault has occurred, and has overlapped with others.
+    #[arg(long)]
+    coverage: bool,
+    /// Also enforce the checks that are known to fail.
+    #[arg(long)]
+    strict: bool,
+    /// Stop at the first seed that fails.
+    #[arg(long)]
+    fail_fast: bool,
+    /// Run the seed in this process, in the working directory.
+    #[arg(long, hide = true)]
+    child: bool,
+}
+
+fn main() -> anyhow::Result<ExitCode> {
+    let arguments = Arguments::parse();
+    if arguments.child {
+        runner::child::run(arguments);
+    }
+    Ok(if runner::run(&arguments)? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

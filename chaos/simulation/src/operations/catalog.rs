@@ -1,0 +1,241 @@
+//! Every command that changes something.
+//!
+//! In a template, a word in capitals stands for a random choice: see [`Target::word`]. One that begins with `-p`
+//! concerns a project.
+
+use flocker::api::{Liveness, Status};
+use serde_json::Value;
+
+use super::Command;
+use crate::checks::promises::Promise;
+use crate::cluster::{self, query};
+use crate::history::Effect::{self, Override, Redefine, SetBack, Stop};
+use crate::machine::Machine;
+use crate::projects::{COPY, Release, SHOP, STORE, Service, servers};
+use crate::random::{chance, pick, try_pick, within};
+
+pub(crate) const ADD_NODE: &str = "add node";
+const MAX_MACHINES: usize = 5;
+
+pub(crate) struct Operation {
+    pub(crate) name: &'static str,
+    pub(super) template: &'static str,
+    effects: &'static [Effect],
+    promise: fn(&Target) -> Option<Promise>,
+}
+
+const fn operation(name: &'static str, template: &'static str) -> Operation {
+    Operation { name, template, effects: &[], promise: |_| None }
+}
+
+/// These stop, start or move containers.
+#[rustfmt::skip]
+pub(crate) const DISRUPTIVE: &[Operation] = &[
+    operation("deploy", "deploy"),
+    operation("deploy and wait", "deploy --wait"),
+    operation("broken release", "deploy --wait"),
+    operation("storage change", "deploy --wait"),
+    operation("project clone", "deploy --clone-from shop"),
+    operation("down", "-p down").may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("down with volumes", "-p down --volumes --yes").may(&[Stop, Redefine, SetBack]),
+    operation("stop", "-p stop").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("start", "-p start"),
+    operation("restart", "-p restart").promises(|it| Some(Promise::Restarted(it.service))),
+    operation("run", "-p run --rm -T --no-deps WRITER job task").promises(|_| Some(Promise::Ran)),
+    operation("service stop", "-p service stop SERVICE").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("service start", "-p service start SERVICE"),
+    operation("service restart", "-p service restart SERVICE").promises(|it| Some(Promise::Restarted(it.service))),
+    operation("service rm", "-p service rm SERVICE --yes").may(&[Stop, Redefine]),
+    operation("scale", "-p service scale WEB COUNT"),
+    operation("rollback", "-p rollback SERVICE --yes").may(&[Redefine]),
+    operation("rollback with data", "-p rollback WRITER --data --yes").may(&[Redefine, SetBack]),
+    operation("move", "-p move WRITER --to NODE").promises(|it| Some(Promise::On(it.writer, it.node.index))),
+    operation("forced move", "-p move WRITER --to NODE --force").may(&[Stop]),
+    operation("rebalance", "rebalance"),
+    operation("drain", "node drain NODE").promises(|it| Some(Promise::Drained(it.node.index))),
+    operation("drain for removal", "node drain OTHER --for-removal"),
+    operation("undrain", "node undrain NODE"),
+    operation(ADD_NODE, "token create --quiet"),
+    operation("node rm", "node rm OTHER --yes"),
+    operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").may(&[SetBack]),
+    operation("import", "-p volume import VOLUME --from files --restart").may(&[SetBack]).promises(|it| Some(Promise::Imported(it.writer))),
+    operation("volume restore", "-p backup restore VOLUME --replace").may(&[SetBack]),
+    operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]),
+];
+
+/// These are for nodes that are down.
+#[rustfmt::skip]
+pub(crate) const EMERGENCY: &[Operation] = &[
+    operation("promote", "volume promote STRANDED --yes").may(&[SetBack]),
+    operation("forced promote", "volume promote STRANDED --force --gone MASTER --yes").may(&[Override]),
+    operation("replace", "-p service replace MEMBER REPLACEMENT --yes").may(&[SetBack]),
+    operation("forced node rm", "node rm DOWN --force --yes").may(&[Override]),
+    operation("recover", "recover --gone ALL_DOWN --with-members --yes").may(&[Override]),
+];
+
+/// These leave the containers alone.
+#[rustfmt::skip]
+pub(crate) const QUIET: &[Operation] = &[
+    operation("exec", "-p exec -T SERVICE true"),
+    operation("pull", "-p pull -f FILE --ignore-pull-failures"),
+    operation("cordon", "node cordon NODE"),
+    operation("label", "node label NODE rack=a"),
+    operation("rebalance mode", "rebalance --mode off"),
+    operation("snapshot", "-p snapshot create VOLUME"),
+    operation("snapshot name", "-p snapshot name VOLUME SNAPSHOT NEW_NAME"),
+    operation("snapshot rm", "-p snapshot rm VOLUME SNAPSHOT --yes"),
+    operation("file restore", "-p snapshot restore VOLUME SNAPSHOT WRITER --to NEW_NAME"),
+    operation("volume create", "volume create spare"),
+    operation("volume clone", "-p volume clone VOLUME spare"),
+    operation("volume rm", "volume rm spare --yes"),
+    operation("volume undelete", "volume undelete spare"),
+    operation("volume set", "-p volume set VOLUME --replicas COUNT"),
+    operation("volume resize", "-p volume resize VOLUME 2G"),
+    operation("volume scrub", "-p volume scrub VOLUME"),
+    operation("export", "-p volume export VOLUME --to NEW_NAME"),
+    operation("backup", "-p backup create"),
+    operation("backup enable", "backup enable /backups"),
+    operation("backup disable", "backup disable"),
+    operation("backup set", "-p backup set VOLUME --every 1h"),
+    operation("backup prune", "-p backup prune"),
+    operation("backup rm", "-p backup rm VOLUME --yes"),
+    operation("route add", "-p route add http://shop.test WEB --replace"),
+    operation("route rm", "route rm http://shop.test"),
+    operation("secret set", "secret set key --file files/imported"),
+    operation("secret rm", "secret rm key"),
+    operation("api-token create", "api-token create ci"),
+    operation("api-token revoke", "api-token revoke ci"),
+];
+
+pub(crate) fn all() -> impl Iterator<Item = &'static Operation> {
+    [DISRUPTIVE, EMERGENCY, QUIET].into_iter().flatten()
+}
+
+/// What a command is aimed at.
+pub(crate) struct Target {
+    via: &'static Machine,
+    node: &'static Machine,
+    service: Service,
+    /// A service with a volume.
+    writer: Service,
+}
+
+impl Target {
+    pub(super) fn choose(project: &'static str) -> Self {
+        Self {
+            via: pick(cluster::machines()),
+            node: pick(cluster::machines()),
+            service: pick(servers(project)),
+            writer: pick(servers(project).filter(|service| service.volume().is_some())),
+        }
+    }
+
+    /// The value of a template's word; `None` if there is nothing to aim at.
+    async fn word(&self, word: &str, outage: &Outage) -> Option<String> {
+        let project = self.service.project;
+        Some(match word {
+            "SERVICE" => self.service.name.to_owned(),
+            "WRITER" => self.writer.name.to_owned(),
+            "WEB" => (project == SHOP).then_some("web")?.to_owned(),
+            "VOLUME" => self.writer.volume()?.to_owned(),
+            "NODE" => self.node.name.clone(),
+            "OTHER" => pick(&cluster::machines()[1..]).name.clone(),
+            "COUNT" => within(1..=2).to_string(),
+            "NEW_NAME" => format!("new{}", within(0..10_000)),
+            "FILE" => Release::next(project).write(),
+            "SNAPSHOT" => {
+                let list =
+                    query(self.via, &format!("-p {project} snapshot ls {}", self.writer.volume()?))
+                        .await;
+                try_pick(list["snapshots"].as_array()?)
+                    .map(|snapshot| &snapshot["id"])
+                    .and_then(Value::as_str)?
+                    .to_owned()
+            }
+            "REPLACEMENT" => pick(["--empty", "--from-snapshot"]).to_owned(),
+            "MEMBER" => (project == STORE && !outage.down.is_empty())
+                .then_some(self.writer.name)?
+                .to_owned(),
+            "STRANDED" => outage.stranded.clone()?.0,
+            "MASTER" => outage.stranded.clone()?.1,
+            "DOWN" => try_pick(&outage.down)?.clone(),
+            "ALL_DOWN" => Some(outage.down.join(",")).filter(|all| !all.is_empty())?,
+            other => other.to_owned(),
+        })
+    }
+}
+
+/// What status says of the nodes that are down.
+#[derive(Default)]
+struct Outage {
+    down: Vec<String>,
+    /// A volume whose master is one of them, and that master.
+    stranded: Option<(String, String)>,
+}
+
+impl Outage {
+    fn of(status: &Status) -> Self {
+        let suspected = status.nodes.iter().filter(|node| node.liveness == Liveness::Suspected);
+        let down: Vec<_> = suspected.map(|node| node.name.to_string()).collect();
+        let masters = status.volumes.iter().filter_map(|volume| {
+            Some((volume.name.to_string(), volume.master.as_ref()?.to_string()))
+        });
+        Self { stranded: try_pick(masters.filter(|(_, master)| down.contains(master))), down }
+    }
+}
+
+impl Operation {
+    const fn may(self, effects: &'static [Effect]) -> Self {
+        Self { effects, ..self }
+    }
+
+    const fn promises(self, promise: fn(&Target) -> Option<Promise>) -> Self {
+        Self { promise, ..self }
+    }
+
+    pub(crate) fn uses_backups(&self) -> bool {
+        self.template.contains("backup ")
+    }
+
+    pub(super) async fn command(&self, target: &Target) -> Option<Command> {
+        if let Some(options) = self.template.strip_prefix("deploy") {
+            return Some(Command {
+                name: self.name,
+                ..Command::deploy(target.via, &self.release(target), options)
+            });
+        }
+        if self.name == ADD_NODE && cluster::machines().len() >= MAX_MACHINES {
+            return None;
+        }
+        let mut via = target.via;
+        let mut outage = Outage::default();
+        if EMERGENCY.iter().any(|other| other.name == self.name) {
+            via = cluster::first();
+            outage = Outage::of(&via.client().status().await.ok()?);
+        }
+        let project = if self.template.starts_with("-p ") { target.service.project } else { "" };
+        let mut words = Vec::new();
+        for word in self.template.trim_start_matches("-p ").split(' ') {
+            words.push(target.word(word, &outage).await?);
+        }
+        let command = Command::new(via, project, &words.join(" "));
+        Some(Command {
+            name: self.name,
+            effects: self.effects,
+            promise: (self.promise)(target),
+            ..command
+        })
+    }
+
+    fn release(&self, target: &Target) -> Release {
+        let release = Release::next(target.service.project);
+        match self.name {
+            "broken release" => Release { is_broken: true, ..release },
+            "storage change" => {
+                Release { storage: Some(if chance(0.6) { "dir" } else { "pool" }), ..release }
+            }
+            "project clone" => Release { project: COPY, ..release },
+            _ => release,
+        }
+    }
+}

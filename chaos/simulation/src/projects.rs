@@ -1,0 +1,131 @@
+//! The applications: a shop with a database, a group, a built image, a job and a schedule; a copy of it; and a
+//! store of three members.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use flocker::engine::Launch;
+
+pub(crate) const SHOP: &str = "shop";
+pub(crate) const COPY: &str = "copy";
+pub(crate) const STORE: &str = "store";
+/// The image that the registry has.
+pub(crate) const PUBLIC_IMAGE: &str = "server:1";
+
+const SHOP_FILE: &str = "
+services:
+  db: {<<: *base, command: [write, db], volumes: ['data:/data']}
+  migrate: {<<: *base, command: [job, migrate], volumes: ['data:/data'], restart: 'no', depends_on: [db]}
+  app:
+    <<: *base
+    command: [write, app]
+    volumes: ['uploads:/data', 'cache:/cache']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  worker: {<<: *base, command: [write, worker], volumes: ['uploads:/data']}
+  web: {<<: *base, image: 'BUILT_IMAGE', command: [serve, web], expose: [80], configs: [page]}
+  report:
+    <<: *base
+    command: [job, report]
+    volumes: ['uploads:/data']
+    restart: 'no'
+    x-flocker: {schedule: '* * * * *'}
+configs: {page: {content: hello}}
+volumes:
+  data: {x-flocker: {storage: STORAGE, snapshot-every: 5s}}
+  uploads: &often {x-flocker: {snapshot-every: 5s}}
+  cache: *often
+";
+
+const STORE_FILE: &str = "
+services:
+  a: {<<: *base, command: [write, a], volumes: ['a:/data'], x-flocker: {member-of: store}}
+  b: {<<: *base, command: [write, b], volumes: ['b:/data'], x-flocker: {member-of: store}}
+  c: {<<: *base, command: [write, c], volumes: ['c:/data'], x-flocker: {member-of: store}}
+volumes: {a: &own {x-flocker: {storage: STORAGE}}, b: *own, c: *own}
+";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Service {
+    pub(crate) project: &'static str,
+    pub(crate) name: &'static str,
+}
+
+impl Service {
+    pub(crate) fn of(launch: &Launch) -> Self {
+        Self {
+            project: launch.environment["PROJECT"].clone().leak(),
+            name: launch.command[1].clone().leak(),
+        }
+    }
+
+    /// The volume that it writes to.
+    pub(crate) fn volume(self) -> Option<&'static str> {
+        match self.name {
+            "db" => Some("data"),
+            "app" | "worker" => Some("uploads"),
+            member if self.project == STORE => Some(member),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.project, self.name)
+    }
+}
+
+/// A project's services, without its jobs.
+pub(crate) fn servers(project: &'static str) -> impl Iterator<Item = Service> {
+    let names: &[_] =
+        if project == STORE { &["a", "b", "c"] } else { &["db", "app", "worker", "web"] };
+    names.iter().map(move |name| Service { project, name })
+}
+
+/// One version of a project's Compose file.
+pub(crate) struct Release {
+    pub(crate) project: &'static str,
+    pub(crate) number: u32,
+    /// Without it, the volumes stay where they are.
+    pub(crate) storage: Option<&'static str>,
+    /// Its servers exit before they are ready.
+    pub(crate) is_broken: bool,
+}
+
+impl Release {
+    pub(crate) fn next(project: &'static str) -> Self {
+        static NEXT: AtomicU32 = AtomicU32::new(1);
+        Self {
+            project,
+            number: NEXT.fetch_add(1, Ordering::Relaxed),
+            storage: None,
+            is_broken: false,
+        }
+    }
+
+    pub(crate) fn built_image(&self) -> String {
+        format!("web:{}", self.number)
+    }
+
+    /// Returns the file's path.
+    pub(crate) fn write(&self) -> String {
+        let Self { project, number, is_broken, .. } = self;
+        let storage = self.storage.map(|kind| format!("storage: {kind},")).unwrap_or_default();
+        let body = if *project == STORE { STORE_FILE } else { SHOP_FILE }
+            .replace("BUILT_IMAGE", &self.built_image())
+            .replace("storage: STORAGE,", &storage)
+            .replace("storage: STORAGE", &storage);
+        let file = format!(
+            "x-base: &base
+  image: '{PUBLIC_IMAGE}'
+  restart: always
+  environment: {{PROJECT: {project}, RELEASE: '{number}', BROKEN: '{is_broken}'}}
+  deploy: {{update_config: {{monitor: 1s}}}}{body}"
+        );
+        let path = format!("{project}/{number}.yaml");
+        std::fs::create_dir_all(project)
+            .and_then(|()| std::fs::write(&path, file))
+            .expect("it is written");
+        path
+    }
+}

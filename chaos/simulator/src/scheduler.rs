@@ -1,0 +1,241 @@
+//! Decides which thread runs, and advances virtual time. While the world is locked, nothing here may call a
+//! function that `interpose` replaces.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _};
+use std::os::fd::RawFd;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use rustix::thread::futex;
+
+use crate::network::Network;
+use crate::{Host, interpose};
+
+/// The time that a thread's turn takes, so that a busy loop does not stop the clock.
+const TURN: Duration = Duration::from_micros(10);
+/// A thread outside the simulation can release a lock, so time never jumps further without a look at the locks.
+const MAX_JUMP: Duration = Duration::from_secs(1);
+
+thread_local! {
+    static CURRENT: Cell<Option<&'static Thread>> = const { Cell::new(None) };
+}
+
+pub(crate) fn current() -> Option<&'static Thread> {
+    CURRENT.get()
+}
+
+/// What a thread waits for, besides a deadline.
+#[derive(Clone, Copy)]
+pub(crate) enum Wait {
+    Nothing,
+    Deadline,
+    /// A wake-up, or another value than this. The word lives as long as the thread waits.
+    Futex(&'static AtomicU32, u32),
+    Readable(RawFd),
+    Exit(libc::pthread_t),
+}
+
+struct Waiting {
+    thread: &'static Thread,
+    wait: Wait,
+    deadline: Duration,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Status {
+    #[default]
+    Running,
+    Paused,
+    Killed,
+}
+
+#[derive(Default)]
+pub(crate) struct ProcessState {
+    pub(crate) name: String,
+    pub(crate) host: Option<&'static Host>,
+    pub(crate) status: Status,
+    pub(crate) output: [Vec<u8>; 2],
+}
+
+pub(crate) struct World {
+    pub(crate) now: Duration,
+    /// The monotonic clock's value when `now` was zero.
+    pub(crate) origin: Duration,
+    pub(crate) random: StdRng,
+    pub(crate) trace: DefaultHasher,
+    pub(crate) network: Network,
+    pub(crate) processes: Vec<ProcessState>,
+    /// The process of the next thread that starts, if that is not its parent's.
+    pub(crate) next_process: Option<usize>,
+    /// The process that has opened each file.
+    pub(crate) files: BTreeMap<RawFd, usize>,
+    pub(crate) living: Vec<libc::pthread_t>,
+    waiting: Vec<Waiting>,
+}
+
+pub(crate) struct Thread {
+    world: &'static Mutex<World>,
+    pub(crate) process: usize,
+    has_turn: AtomicU32,
+}
+
+pub(crate) fn create_world(seed: u64) {
+    let real = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    let world = Box::leak(Box::new(Mutex::new(World {
+        now: Duration::ZERO,
+        origin: real.try_into().expect("the time is positive"),
+        random: StdRng::seed_from_u64(seed),
+        trace: DefaultHasher::new(),
+        network: Network::default(),
+        processes: vec![ProcessState::default()],
+        next_process: None,
+        files: BTreeMap::new(),
+        living: Vec::new(),
+        waiting: Vec::new(),
+    })));
+    CURRENT.set(Some(Box::leak(Box::new(Thread { world, process: 0, has_turn: 0.into() }))));
+}
+
+impl Thread {
+    pub(crate) fn world(&self) -> MutexGuard<'static, World> {
+        locked(self.world)
+    }
+
+    pub(crate) fn host(&self) -> Option<&'static Host> {
+        self.world().processes[self.process].host
+    }
+
+    /// Registers a new thread, which has to call [`Self::begin`].
+    pub(crate) fn child(&self) -> &'static Self {
+        let mut world = self.world();
+        let process = world.next_process.take().unwrap_or(self.process);
+        let thread = Box::leak(Box::new(Self { world: self.world, process, has_turn: 0.into() }));
+        world.waiting.push(Waiting { thread, wait: Wait::Nothing, deadline: Duration::MAX });
+        thread
+    }
+
+    pub(crate) fn begin(&'static self) {
+        CURRENT.set(Some(self));
+        self.await_turn();
+    }
+
+    pub(crate) fn end(&self, id: libc::pthread_t) {
+        let mut world = self.world();
+        world.living.retain(|other| *other != id);
+        let next = world.next();
+        drop(world);
+        CURRENT.set(None);
+        next.give_turn();
+    }
+
+    /// Lets other threads run. Returns whether the timeout has passed.
+    pub(crate) fn wait(&'static self, wait: Wait, timeout: Duration) -> bool {
+        let mut world = self.world();
+        let deadline = world.now.saturating_add(timeout);
+        world.waiting.push(Waiting { thread: self, wait, deadline });
+        let next = world.next();
+        drop(world);
+        if !std::ptr::eq(next, self) {
+            next.give_turn();
+            self.await_turn();
+        }
+        self.world().now >= deadline
+    }
+
+    fn give_turn(&self) {
+        self.has_turn.store(1, Ordering::Release);
+        futex::wake(&self.has_turn, futex::Flags::PRIVATE, 1).expect("the word is valid");
+    }
+
+    fn await_turn(&self) {
+        while self.has_turn.swap(0, Ordering::Acquire) == 0 {
+            futex::wait(&self.has_turn, futex::Flags::PRIVATE, 0, None).ok();
+        }
+    }
+}
+
+impl World {
+    /// Wakes up to `limit` threads that wait on the word, and returns their number.
+    pub(crate) fn wake(&mut self, word: *const AtomicU32, limit: usize) -> usize {
+        let waits = |entry: &&mut Waiting| matches!(entry.wait, Wait::Futex(own, _) if std::ptr::eq(own, word));
+        let mut woken = 0;
+        for entry in self.waiting.iter_mut().filter(waits).take(limit) {
+            entry.wait = Wait::Nothing;
+            woken += 1;
+        }
+        woken
+    }
+
+    /// Returns the process's open files.
+    pub(crate) fn kill(&mut self, process: usize) -> Vec<RawFd> {
+        self.processes[process].status = Status::Killed;
+        self.waiting.retain(|entry| entry.thread.process != process);
+        let own = self.files.iter().filter(|(_, owner)| **owner == process);
+        let files: Vec<RawFd> = own.map(|(fd, _)| *fd).collect();
+        files.iter().for_each(|fd| self.forget_file(*fd));
+        files
+    }
+
+    pub(crate) fn forget_file(&mut self, fd: RawFd) {
+        self.files.remove(&fd);
+        self.network.sockets.remove(&fd);
+    }
+
+    /// Chooses the next thread, after advancing time until there is one.
+    fn next(&mut self) -> &'static Thread {
+        self.now += TURN;
+        let mut must_poll = true;
+        loop {
+            if self.network.deliver(self.now) || must_poll {
+                self.poll_files();
+            }
+            must_poll = false;
+            let ready: Vec<usize> = self
+                .unpaused()
+                .filter(|(_, entry)| self.is_ready(entry))
+                .map(|(index, _)| index)
+                .collect();
+            if !ready.is_empty() {
+                let index = ready[self.random.random_range(..ready.len())];
+                (self.now, index).hash(&mut self.trace);
+                return self.waiting.remove(index).thread;
+            }
+            let deadlines = self.unpaused().map(|(_, entry)| entry.deadline);
+            let next = deadlines.chain(self.network.next_arrival()).min().unwrap_or(Duration::MAX);
+            must_poll |= next > self.now + MAX_JUMP;
+            self.now = next.min(self.now + MAX_JUMP);
+        }
+    }
+
+    fn unpaused(&self) -> impl Iterator<Item = (usize, &Waiting)> {
+        let runs = |entry: &Waiting| self.processes[entry.thread.process].status == Status::Running;
+        self.waiting.iter().enumerate().filter(move |(_, entry)| runs(entry))
+    }
+
+    fn is_ready(&self, entry: &Waiting) -> bool {
+        entry.deadline <= self.now
+            || match entry.wait {
+                Wait::Nothing => true,
+                Wait::Deadline | Wait::Readable(_) => false,
+                Wait::Futex(word, value) => word.load(Ordering::Relaxed) != value,
+                Wait::Exit(id) => !self.living.contains(&id),
+            }
+    }
+
+    fn poll_files(&mut self) {
+        let file =
+            |entry: &Waiting| if let Wait::Readable(fd) = entry.wait { Some(fd) } else { None };
+        let readable = interpose::readable(self.waiting.iter().filter_map(file));
+        for entry in &mut self.waiting {
+            if file(entry).is_some_and(|fd| readable.contains(&fd)) {
+                entry.wait = Wait::Nothing;
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The simulator's promises, on small programs.
+
+use std::collections::HashSet;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
+use std::thread::{park_timeout, scope, spawn};
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn simulate<T: Send + 'static>(seed: u64, program: fn() -> T) -> T {
+    let run = move || {
+        enter_at_fixed_time(seed);
+        program()
+    };
+    spawn(run).join().unwrap()
+}
+
+#[test]
+fn the_seed_decides_the_order_of_threads_and_of_hash_sets() {
+    let program = || {
+        let order = &Mutex::new(Vec::new());
+        scope(|scope| {
+            for number in 0..16 {
+                scope.spawn(move || order.lock().unwrap().push(number));
+            }
+        });
+        [order.lock().unwrap().clone(), (0..16).collect::<HashSet<_>>().into_iter().collect()]
+    };
+    let [first, again, other] = [1, 1, 2].map(|seed| simulate(seed, program));
+    assert_eq!(first, again);
+    assert!(first[0] != other[0] && first[1] != other[1]);
+}
+
+#[test]
+fn a_process_runs_neither_while_paused_nor_after_a_kill() {
+    simulate(1, || {
+        let hours = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&hours);
+        let process = Host::new(Ipv4Addr::LOCALHOST, PathBuf::new()).spawn("counter", move || {
+            loop {
+                park_timeout(HOUR);
+                counted.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        let count_later = || {
+            park_timeout(HOUR * 5 / 2);
+            hours.load(Ordering::Relaxed)
+        };
+        assert_eq!(count_later(), 2);
+        process.set_paused(true);
+        assert_eq!(count_later(), 2);
+        process.set_paused(false);
+        assert_eq!(count_later(), 5);
+        process.kill();
+        assert_eq!(count_later(), 5);
+        assert_eq!(now().as_secs(), 10 * 3600);
+    });
+}
+
+#[test]
+fn no_real_port_is_opened() {
+    let real = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    enter(1);
+    let simulated = std::net::UdpSocket::bind(real.local_addr().unwrap()).unwrap();
+    assert!(std::net::UdpSocket::bind(simulated.local_addr().unwrap()).is_err());
+    assert!(std::net::TcpListener::bind("127.0.0.1:0").is_err());
+}

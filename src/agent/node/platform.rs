@@ -1,0 +1,44 @@
+//! The parts of a machine that a simulation replaces.
+
+use std::sync::Arc;
+
+use flocker_base::{Clock, SystemClock};
+use flocker_gossip::map::free_space::Disk;
+use flocker_replicate::Backend;
+use tokio_util::sync::CancellationToken;
+
+use crate::engine::{Engine, LaunchGate};
+use crate::restic::BackupStore;
+
+/// Opens an engine that asks the gate before each start.
+pub type OpenEngine = Box<dyn Fn(Arc<dyn LaunchGate>) -> Arc<dyn Engine> + Send + Sync>;
+
+/// What an agent runs on. The default is the real machine.
+#[non_exhaustive]
+pub struct Platform {
+    /// The node's clocks.
+    pub clock: Arc<dyn Clock>,
+    /// Replaces the storage that the options name.
+    pub backend: Option<Arc<dyn Backend>>,
+    /// Replaces processes and containers. The node then has no container network.
+    pub engine: Option<OpenEngine>,
+    /// Reports the free space of the state directory.
+    pub state_disk: Option<Arc<dyn Disk>>,
+    /// Replaces restic.
+    pub backup_store: Option<Arc<dyn BackupStore>>,
+    /// Stops the agent as SIGTERM does.
+    pub shutdown: CancellationToken,
+}
+
+impl Default for Platform {
+    fn default() -> Self {
+        Self {
+            clock: Arc::new(SystemClock),
+            backend: None,
+            engine: None,
+            state_disk: None,
+            backup_store: None,
+            shutdown: CancellationToken::new(),
+        }
+    }
+}
