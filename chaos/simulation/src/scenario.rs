@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 mod repair;
 
-use crate::checks::settled::{self, has_no_problem, is_quiet};
+use crate::checks::settled::{self, is_quiet};
 use crate::checks::{Check, data};
 use crate::cluster::{self, within};
 use crate::faults::{self, Fault, ISOLATION, POWER_LOSS};
@@ -20,7 +20,7 @@ use crate::operations::{self, Command};
 use crate::projects::{Release, SHOP, STORE};
 use crate::random::{self, chance, pick, seconds};
 
-const SETTLE_LIMIT: Duration = Duration::from_secs(180);
+const SETTLE_LIMIT: Duration = Duration::from_secs(90);
 
 struct Plan {
     nodes: usize,
@@ -130,13 +130,15 @@ async fn disturb(plan: &Plan) {
 
 async fn recover(plan: &Plan) -> Result<(), String> {
     // A broken release or a lost member can keep it from becoming quiet.
-    if within(SETTLE_LIMIT / 6, is_quiet).await.is_ok() {
+    if within(SETTLE_LIMIT / 4, is_quiet).await.is_ok() {
         plan.projects.iter().copied().for_each(settled::one_release);
     }
     within(SETTLE_LIMIT, async || repair::run(plan.projects).await).await?;
     let status = within(SETTLE_LIMIT, async || {
+        if let Some(problem) = repair::follow_advice().await?.first() {
+            return Err(format!("status says: {}", problem.entry.text));
+        }
         let status = is_quiet().await?;
-        has_no_problem(&status)?;
         settled::has_no_stray_volume(&status).map(|()| status)
     })
     .await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flocker::api::{Liveness, ServiceState, Severity, Status, VolumeState};
+use flocker::api::{Liveness, Problem, ProblemKind, ServiceState, Status, VolumeState};
 use flocker_replicate::Backend as _;
 
 use super::Check;
@@ -15,6 +15,15 @@ use crate::machine::containers::Container;
 use crate::random::pick;
 
 const FAILOVER_LIMIT: Duration = Duration::from_secs(90);
+/// These stay in status after their cause has ended, and do not concern failover.
+const PAST: [ProblemKind; 6] = [
+    ProblemKind::UnreplicatedWrites,
+    ProblemKind::ServiceCrashing,
+    ProblemKind::JobFailing,
+    ProblemKind::BackupFailing,
+    ProblemKind::BackupCheck,
+    ProblemKind::BackupKey,
+];
 
 pub(crate) async fn status(machine: &Machine) -> Result<Status, String> {
     machine
@@ -96,24 +105,14 @@ fn is_true(status: &Status) -> Result<(), String> {
     }
 }
 
-/// Fails with a problem that status shows.
-pub(crate) fn has_no_problem(status: &Status) -> Result<(), String> {
-    let is_past = |text: &str| {
-        ["branch", "crashed", "backup", "job ", "replica(s)", "majority"]
-            .iter()
-            .any(|word| text.contains(word))
-    };
-    match status
-        .attention
-        .iter()
-        .find(|problem| problem.severity == Severity::Critical || !is_past(&problem.text))
-    {
-        Some(problem) => Err(format!("status says: {} ({:?})", problem.text, problem.command)),
-        None => Ok(()),
-    }
+/// What status shows on the first node, without reports of the past.
+pub(crate) async fn problems() -> Result<Vec<Problem>, String> {
+    let mut report = cluster::first().client().status_report().await.map_err(|error| error.to_string())?;
+    report.problems.retain(|problem| !PAST.contains(&problem.kind));
+    Ok(report.problems)
 }
 
-/// Fails with a volume that is writable on another node than its master, or that the cluster does not know.
+/// Fails with a volume that is writable on another node than its master.
 pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
     for volume in &status.volumes {
         let is_writable = |machine: &&Machine| {

@@ -59,6 +59,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("node rm", "node rm OTHER --yes"),
     operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").may(&[SetBack]),
     operation("import", "-p volume import VOLUME --from files --restart").may(&[SetBack]).promises(|it| Some(Promise::Imported(it.writer))),
+    operation("branch drop", "volume branch drop BRANCH --yes").may(&[SetBack]),
     operation("volume restore", "-p backup restore VOLUME --replace").may(&[SetBack]),
     operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]),
 ];
@@ -103,6 +104,7 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("route rm", "route rm http://shop.test"),
     operation("secret set", "secret set key --file files/imported"),
     operation("secret rm", "secret rm key"),
+    operation("token revoke", "token revoke TOKEN"),
     operation("api-token create", "api-token create ci"),
     operation("api-token revoke", "api-token revoke ci"),
 ];
@@ -152,6 +154,12 @@ impl Target {
                     .and_then(Value::as_str)?
                     .to_owned()
             }
+            "BRANCH" => {
+                let volumes = self.via.client().status().await.ok()?.volumes;
+                let volume = try_pick(volumes.iter().filter(|volume| !volume.branches.is_empty()))?;
+                format!("{} {}", volume.name, pick(&volume.branches).name)
+            }
+            "TOKEN" => query(self.via, "token ls --all").await["tokens"][0]["id"].as_str()?.to_owned(),
             "REPLACEMENT" => pick(["--empty", "--from-snapshot"]).to_owned(),
             "MEMBER" => (project == STORE && !outage.down.is_empty())
                 .then_some(self.writer.name)?

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use flocker::api::{Availability, Liveness};
+use flocker::api::{Availability, Liveness, Problem, ProblemKind};
 
-use crate::checks::settled::{members, status};
+use crate::checks::settled::{members, problems, status};
 use crate::cluster::{self, query};
 use crate::history::{Effect, history};
 use crate::operations::Command;
 use crate::projects::{COPY, Release, servers};
 use crate::random::pick;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(75);
 
 async fn command(
     project: &'static str,
@@ -35,9 +35,7 @@ pub(super) async fn run(projects: &[&'static str]) -> Result<(), String> {
     for _ in members.len()..3 {
         super::add_node().await?;
     }
-    if !status.attention.is_empty() {
-        settle_conflicts().await?;
-    }
+    follow_advice().await?;
     if history().actions.iter().any(|action| action.project == COPY) {
         command(COPY, "down --volumes --yes", &[Effect::Stop, Effect::SetBack]).await.ok();
     }
@@ -58,6 +56,35 @@ pub(super) async fn run(projects: &[&'static str]) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Does what status advises for the problems that need a person. Returns the problems that it found.
+pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
+    let problems = problems().await?;
+    let has_lost_nodes = history().has_cause(Effect::Override, "", Duration::ZERO);
+    for problem in &problems {
+        let advice = problem.entry.command.as_deref().and_then(|line| line.strip_prefix("flocker "));
+        let outcome = match (problem.kind, advice) {
+            (ProblemKind::FieldConflict, _) => settle_conflicts().await.map(|()| String::new()),
+            (ProblemKind::MemberMajority | ProblemKind::Misplaced, Some(line)) => command("", line, &[]).await,
+            (ProblemKind::PendingEdit, Some(line)) if has_refused_edit().await => command("", line, &[]).await,
+            (ProblemKind::RestoreIncomplete, Some(line)) => {
+                command("", line, &[Effect::Stop, Effect::Redefine, Effect::SetBack]).await
+            }
+            (ProblemKind::NoMaster | ProblemKind::NoQuorum, Some(line)) if has_lost_nodes => {
+                command("", &format!("{line} --yes"), &[Effect::Override]).await
+            }
+            _ => continue,
+        };
+        // The history has the error, and the problem is found again.
+        drop(outcome);
+    }
+    Ok(problems)
+}
+
+async fn has_refused_edit() -> bool {
+    let pending = query(cluster::first(), "pending ls").await;
+    pending["edits"].as_array().into_iter().flatten().any(|edit| edit["refused"].is_string())
 }
 
 async fn settle_conflicts() -> Result<(), String> {
