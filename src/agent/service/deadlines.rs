@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
+use crate::agent::model::Decode as _;
 use crate::agent::node::control_plane::ControlPlane;
 use crate::agent::node::platform::Platform;
 use crate::agent::node::state_dir::{StateDir, engine_config};
@@ -192,7 +193,7 @@ async fn stale_members(cx: &Context, guard: &Guard) -> Result<Vec<ProcessGroup>,
         .into_iter()
         .filter(|(it, _)| now.saturating_since(it.freeze_at) >= MEMBER_FROZEN_LIMIT)
         .map(|(it, _)| it.group)
-        .filter(|it| view.service(&it.service).is_some_and(|it| it.options().member_of().is_some()))
+        .filter(|it| view.service(&it.service).is_some_and(|it| it.options().ensemble().is_some()))
         .collect())
 }
 

@@ -107,7 +107,8 @@ fn is_true(status: &Status) -> Result<(), String> {
 
 /// What status shows on the first node, without reports of the past.
 pub(crate) async fn problems() -> Result<Vec<Problem>, String> {
-    let mut report = cluster::first().client().status_report().await.map_err(|error| error.to_string())?;
+    let mut report =
+        cluster::first().client().status_report().await.map_err(|error| error.to_string())?;
     report.problems.retain(|problem| !PAST.contains(&problem.kind));
     Ok(report.problems)
 }

@@ -159,7 +159,9 @@ impl Target {
                 let volume = try_pick(volumes.iter().filter(|volume| !volume.branches.is_empty()))?;
                 format!("{} {}", volume.name, pick(&volume.branches).name)
             }
-            "TOKEN" => query(self.via, "token ls --all").await["tokens"][0]["id"].as_str()?.to_owned(),
+            "TOKEN" => {
+                query(self.via, "token ls --all").await["tokens"][0]["id"].as_str()?.to_owned()
+            }
             "REPLACEMENT" => pick(["--empty", "--from-snapshot"]).to_owned(),
             "MEMBER" => (project == STORE && !outage.down.is_empty())
                 .then_some(self.writer.name)?

@@ -31,12 +31,19 @@ volumes unmount: snapshot unmount; volumes rollback: snapshot rollback; volumes/
 volumes/edits roll-back-member: snapshot rollback; volumes/edits remove-member: volume rm";
 
 /// The last words of the commands that only read.
-const READING: &str = "ls ps show status logs top stats jobs diff browse verify events doctor version completion";
+const READING: &str =
+    "ls ps show status logs top stats jobs diff browse verify events doctor version completion";
 
 /// Commands, and why the generator lacks them.
 const LEFT_OUT: [(&str, &str); 9] = [
-    ("up, demo, ui, identity csr, repair map, context add, context use, context rm", "they send no change to an agent"),
-    ("conflict settle, conflict rename, pending drop", "the operator runs them when status advises it"),
+    (
+        "up, demo, ui, identity csr, repair map, context add, context use, context rm",
+        "they send no change to an agent",
+    ),
+    (
+        "conflict settle, conflict rename, pending drop",
+        "the operator runs them when status advises it",
+    ),
     ("service exec", "it is exec"),
     ("node add, upgrade", "they need SSH; nodes join with a token instead"),
     ("https enable, https disable, notify add, notify test, notify rm", "they need TCP"),
@@ -47,7 +54,9 @@ const LEFT_OUT: [(&str, &str); 9] = [
 ];
 
 fn is_accounted_for(command: &str) -> bool {
-    let generates = |template: &str| format!("{} ", template.trim_start_matches("-p ")).starts_with(&format!("{command} "));
+    let generates = |template: &str| {
+        format!("{} ", template.trim_start_matches("-p ")).starts_with(&format!("{command} "))
+    };
     catalog::all().any(|operation| generates(operation.template))
         || READING.split(' ').any(|word| command.rsplit(' ').next() == Some(word))
         || LEFT_OUT.iter().any(|(commands, _)| commands.split(", ").any(|other| other == command))
@@ -55,12 +64,14 @@ fn is_accounted_for(command: &str) -> bool {
 
 #[test]
 fn every_request_of_the_api_is_generated() {
-    let api: Value = serde_json::from_str(include_str!("../../../../crates/api/openapi.json")).unwrap();
+    let api: Value =
+        serde_json::from_str(include_str!("../../../../crates/api/openapi.json")).unwrap();
     let mut requests = BTreeSet::new();
     for (path, methods) in api["paths"].as_object().unwrap() {
         let path = path.trim_start_matches("/v1/");
         for (_, method) in methods.as_object().unwrap().iter().filter(|(name, _)| *name != "get") {
-            let body = method["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str();
+            let body =
+                method["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str();
             match body.and_then(|name| api.pointer(&name[1..])?["oneOf"].as_array()) {
                 Some(variants) => requests.extend(variants.iter().map(|variant| {
                     let name = variant["const"].as_str().or(variant["required"][0].as_str());
@@ -70,7 +81,9 @@ fn every_request_of_the_api_is_generated() {
             }
         }
     }
-    for (request, command) in REQUESTS.split(';').map(|entry| entry.trim().split_once(": ").unwrap()) {
+    for (request, command) in
+        REQUESTS.split(';').map(|entry| entry.trim().split_once(": ").unwrap())
+    {
         assert!(requests.remove(request), "the API has no {request}");
         assert!(is_accounted_for(command), "the generator lacks {command}");
     }
@@ -79,7 +92,8 @@ fn every_request_of_the_api_is_generated() {
 
 /// The commands without subcommands that the help lists below this one.
 fn commands_below(command: &str) -> Vec<String> {
-    let arguments = format!("flocker --color never {command} -h").split_whitespace().map(Into::into).collect();
+    let arguments =
+        format!("flocker --color never {command} -h").split_whitespace().map(Into::into).collect();
     let host = Host::new([192, 0, 2, 1].into(), "/".into());
     let process = host.spawn("help", || assert_eq!(flocker::cli::main_with(arguments), 0.into()));
     std::thread::sleep(std::time::Duration::from_secs(1));
@@ -89,7 +103,9 @@ fn commands_below(command: &str) -> Vec<String> {
     }
     let names = help.lines().filter_map(|line| Some(line.strip_prefix("  ")?.split_once("  ")?.0));
     names
-        .filter(|name| name.starts_with(char::is_lowercase) && !name.contains(' ') && *name != "help")
+        .filter(|name| {
+            name.starts_with(char::is_lowercase) && !name.contains(' ') && *name != "help"
+        })
         .flat_map(|name| commands_below(format!("{command} {name}").trim()))
         .collect()
 }

@@ -63,11 +63,16 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
     let problems = problems().await?;
     let has_lost_nodes = history().has_cause(Effect::Override, "", Duration::ZERO);
     for problem in &problems {
-        let advice = problem.entry.command.as_deref().and_then(|line| line.strip_prefix("flocker "));
+        let advice =
+            problem.entry.command.as_deref().and_then(|line| line.strip_prefix("flocker "));
         let outcome = match (problem.kind, advice) {
             (ProblemKind::FieldConflict, _) => settle_conflicts().await.map(|()| String::new()),
-            (ProblemKind::MemberMajority | ProblemKind::Misplaced, Some(line)) => command("", line, &[]).await,
-            (ProblemKind::PendingEdit, Some(line)) if has_refused_edit().await => command("", line, &[]).await,
+            (ProblemKind::MemberMajority | ProblemKind::Misplaced, Some(line)) => {
+                command("", line, &[]).await
+            }
+            (ProblemKind::PendingEdit, Some(line)) if has_refused_edit().await => {
+                command("", line, &[]).await
+            }
             (ProblemKind::RestoreIncomplete, Some(line)) => {
                 command("", line, &[Effect::Stop, Effect::Redefine, Effect::SetBack]).await
             }
