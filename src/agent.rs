@@ -18,7 +18,8 @@
 //! A module may import only from the lines below its own. Modules on one line are independent.
 //!
 //! ```layers
-//! wiring peer plugin
+//! wiring
+//! peer plugin
 //! api
 //! maintenance
 //! snapshot
@@ -38,19 +39,16 @@
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener as StdListener};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use flocker_base::sync::locked;
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
-use flocker_quic::{Endpoint, Peers};
 use flocker_replicate::btrfs::Pool;
 use futures_util::future::LocalBoxFuture;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::net::TcpListener;
 
 mod api;
 pub(crate) mod api_token;
@@ -82,7 +80,6 @@ pub(crate) mod wiring;
 #[cfg(test)]
 pub(crate) use wiring::testing;
 
-use crate::api::server::{ServerConfig, serve};
 use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};
 use crate::guard::{Guard, GuardStatus};
@@ -91,28 +88,23 @@ pub use crate::restic::{BackupCall, BackupStore};
 use crate::supervisor::{BackOff, Supervisor};
 use api::AgentOperations;
 use api::listener::Listener;
-use api::tokens::{self, TokenContext};
+use api::tokens::TokenContext;
 use config::{ApiListener, UpOptions};
 use context::Context;
-use ingress::published;
-use maintenance::node_removal::{self, NodeRemoval};
 pub(crate) use maintenance::pool::PoolFailed;
 use migration::evacuate;
 use node::address::Advertised;
-use node::certificate;
 use node::control_plane::{self, ControlPlane, ControlThread};
 use node::docker::DockerStatus;
 pub use node::platform::{OpenEngine, Platform};
 use node::setup::Setup;
 use node::state_dir::StateDir;
 use node::storage::Storage;
-use peer::data_port::{self, DataPort};
 use peer::rpc_server::RpcServer;
 use service::deadlines::{self, Fencing};
-use snapshot::scrub;
-use volume::hooks::{self, HookState};
-use volume::pending_edits;
+use volume::hooks::HookState;
 use wiring::build_context;
+use wiring::tasks::Resources;
 
 // The paths under which these modules were first released.
 pub use api::status;
@@ -158,7 +150,8 @@ pub(crate) async fn run_node(
 ) -> Result<()> {
     let random =
         StdRng::try_from_rng(&mut SysRng).context("cannot get random data from the system")?;
-    let mut agent = Agent::start(options, api, &platform, random).await?;
+    let (mut agent, resources) = Agent::open(options, api, &platform, random).await?;
+    agent.spawn_tasks(resources, options);
     on_ready();
     agent.greet(options);
     node::systemd::notify("READY=1");
@@ -210,17 +203,36 @@ fn is_new_cluster(cx: &Context, state_dir: &StateDir, options: &UpOptions) -> bo
         || (is_alone(state_dir, options) && is_empty && view.nodes().all(|it| it.store == cx.me))
 }
 
+fn operations(
+    cx: &Arc<Context>,
+    state_dir: &StateDir,
+    plane: &ControlPlane,
+    own_address: SocketAddr,
+) -> AgentOperations {
+    let authority = state_dir.identity.authority();
+    let redemptions = plane.standing.redemptions.clone();
+    AgentOperations {
+        cx: Arc::clone(cx),
+        authority: (authority.fingerprint(), authority.is_outside()),
+        tokens: TokenContext { own_address, redemptions, blocked: plane.standing.blocked.clone() },
+        project_edits: Arc::default(),
+        fetches: Arc::default(),
+    }
+}
+
 impl Agent {
-    async fn start(
+    /// Joins the cluster and opens the node's components. [`Self::spawn_tasks`] puts them to work.
+    async fn open(
         options: &UpOptions,
         api: Option<ApiListener>,
         platform: &Platform,
         mut random: StdRng,
-    ) -> Result<Self> {
+    ) -> Result<(Self, Resources)> {
         let clock = Arc::clone(&platform.clock);
         // Whoever has the socket has the node: taken first, so that a second agent changes nothing.
         let socket = ApiSocket::bind(&options.socket).await?;
-        let (http, api) = (bind_http(options.http)?, api.map(Listener::bind).transpose()?);
+        let http = bind_http(options.http)?;
+        let tls = api.map(Listener::bind).transpose()?;
         let state_dir = StateDir::open(options, &*clock, &mut random).await?;
         let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), platform)?;
         let supervisor = Supervisor::new(Arc::clone(&clock), BackOff::default())
@@ -229,7 +241,7 @@ impl Agent {
         let leases = LeaseConfig::of(options.lease);
         let fencing = Fencing::of(&leases);
         let advertised = Advertised::of(options);
-        let hook_state = Arc::new(HookState::open(&state_dir.folder.join("readied"))?);
+        let hooks = Arc::new(HookState::open(&state_dir.folder.join("readied"))?);
         let setup = Setup {
             bind: SocketAddr::new(options.bind, options.control_port),
             advertised,
@@ -276,163 +288,9 @@ impl Agent {
         rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, .. } = storage;
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);
+        let operations = operations(&cx, &state_dir, &plane, address);
         let agent = Self { cx, guard, address, supervisor, control, founded, storage: shown, pool };
-        let tokens = TokenContext {
-            own_address: address,
-            redemptions: plane.standing.redemptions.clone(),
-            blocked: plane.standing.blocked.clone(),
-        };
-        agent.spawn_tasks(plane, data, options.replace_after, &hook_state, fencing);
-        if let Some((address, listener)) = http {
-            agent.spawn_ingress(address, listener, options.https_port);
-        }
-        let authority = state_dir.identity.authority();
-        agent.spawn_api((socket, api), (authority.fingerprint(), authority.is_outside()), tokens);
-        telemetry::spawn(&agent.supervisor, &agent.cx, options.metrics, api::mesh_status);
-        agent.spawn_controllers(hook_state, options.witness);
-        Ok(agent)
-    }
-
-    fn spawn_controllers(&self, hook_state: Arc<HookState>, is_witness: bool) {
-        if let Some(pool) = self.pool.clone().filter(|_| !is_witness) {
-            maintenance::pool::spawn(&self.supervisor, &self.cx, pool);
-        }
-        plugin::spawn(&self.supervisor, &self.cx);
-        api::notifications::spawn(&self.supervisor, &self.cx);
-        hooks::spawn(&self.supervisor, &self.cx, hook_state);
-        for spawn in [
-            maintenance::spawn,
-            scrub::spawn,
-            service::spawn,
-            volume::one_off::spawn,
-            snapshot::endpoint::spawn,
-        ] {
-            spawn(&self.supervisor, &self.cx);
-        }
-    }
-
-    fn spawn_tasks(
-        &self,
-        plane: ControlPlane,
-        (endpoint, peers): (Endpoint, Peers),
-        replace_after: Duration,
-        hook_state: &Arc<HookState>,
-        fencing: Fencing,
-    ) {
-        let cx = &self.cx;
-        node_removal::restore_flag(cx);
-        let removal = Arc::new(NodeRemoval {
-            cx: Arc::clone(cx),
-            data_peers: peers.clone(),
-            book: plane.book.clone(),
-            refused: plane.standing.refused.clone(),
-        });
-        self.supervisor
-            .spawn("revocation", move |stop| node_removal::run(Arc::clone(&removal), stop));
-        let (p, e, admission) = (Arc::clone(cx), endpoint, plane.standing.admission);
-        self.supervisor.spawn("data port", move |stop| {
-            let (p, e, peers) = (Arc::clone(&p), e.clone(), peers.clone());
-            let port = DataPort::of(&p, &admission);
-            async move {
-                data_port::run(e.clone(), peers, port, stop).await;
-                e.close();
-                Ok(())
-            }
-        });
-        let p = Arc::clone(cx);
-        self.supervisor
-            .spawn("certificate", move |stop| certificate::run(Arc::clone(&p.certificate), stop));
-        let p = Arc::clone(cx);
-        self.supervisor.spawn("replication", move |stop| {
-            let p = Arc::clone(&p);
-            async move {
-                p.replicator.run(stop).await;
-                Ok(())
-            }
-        });
-        let (p, guard) = (Arc::clone(cx), self.guard.clone());
-        self.supervisor.spawn("guard deadlines", move |stop| {
-            deadlines::run(Arc::clone(&p), guard.clone(), fencing, stop)
-        });
-        let (p, redemptions) = (Arc::clone(cx), plane.standing.redemptions);
-        self.supervisor
-            .spawn("tokens", move |stop| tokens::clear(Arc::clone(&p), redemptions.clone(), stop));
-        let events = Arc::new(tokio::sync::Mutex::new(plane.lease_events));
-        let (p, hook_state) = (Arc::clone(cx), Arc::clone(hook_state));
-        self.supervisor.spawn("volumes", move |stop| {
-            let hook_state = Arc::clone(&hook_state);
-            let (p, events) = (Arc::clone(&p), Arc::clone(&events));
-            async move {
-                volume::controller::run(
-                    p,
-                    replace_after,
-                    hook_state,
-                    &mut *events.lock().await,
-                    stop,
-                )
-                .await
-            }
-        });
-        let members = Arc::new(tokio::sync::Mutex::new(plane.member_events));
-        let p = Arc::clone(cx);
-        self.supervisor.spawn("events", move |stop| {
-            let (p, members) = (Arc::clone(&p), Arc::clone(&members));
-            async move {
-                p.events.follow(&mut *members.lock().await, &*p.clock, stop).await;
-                Ok(())
-            }
-        });
-        let p = Arc::clone(cx);
-        self.supervisor
-            .spawn("waiting edits", move |stop| pending_edits::run(Arc::clone(&p), stop));
-    }
-
-    /// The ports that clients come to.
-    fn spawn_ingress(&self, address: SocketAddr, listener: StdListener, https_port: u16) {
-        let p = Arc::clone(&self.cx);
-        self.supervisor
-            .spawn("ports", move |stop| ingress::run(Arc::clone(&p), address, https_port, stop));
-        let p = Arc::clone(&self.cx);
-        self.supervisor.spawn("published ports", move |stop| {
-            published::run(Arc::clone(&p), address, https_port, stop)
-        });
-        let p = Arc::clone(&self.cx);
-        self.supervisor.spawn("http proxy", move |stop| {
-            let listener = listener.try_clone().and_then(TcpListener::from_std);
-            let proxy = p.proxy.clone();
-            async move {
-                proxy.serve(listener.context("cannot listen for HTTP")?, stop).await;
-                Ok(())
-            }
-        });
-    }
-
-    fn spawn_api(
-        &self,
-        (socket, tls): (ApiSocket, Option<Listener>),
-        authority: ([u8; 32], bool),
-        tokens: TokenContext,
-    ) {
-        let (cx, project_edits, fetches) = (Arc::clone(&self.cx), Arc::default(), Arc::default());
-        let operations =
-            Arc::new(AgentOperations { cx, authority, tokens, project_edits, fetches });
-        if let Some(tls) = tls {
-            tls.spawn(&self.supervisor, Arc::clone(&operations));
-        }
-        let path = socket.path().to_owned();
-        let first = Arc::new(Mutex::new(Some(socket)));
-        self.supervisor.spawn("api", move |stop| {
-            let (operations, path) = (operations.clone(), path.clone());
-            let taken = locked(&first).take();
-            async move {
-                let socket = match taken {
-                    Some(socket) => socket,
-                    None => ApiSocket::bind(&path).await?,
-                };
-                serve(socket, operations, ServerConfig::default(), stop).await;
-                Ok(())
-            }
-        });
+        Ok((agent, Resources { plane, data, fencing, hooks, operations, socket, tls, http }))
     }
 
     /// Says where the node is and, on the first one, how the next joins.

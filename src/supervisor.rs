@@ -181,6 +181,15 @@ impl Supervisor {
         lock(&self.tasks).shown.iter().map(|shared| lock(shared).clone()).collect()
     }
 
+    /// Ends the tasks of this name at once.
+    #[cfg(test)]
+    pub(crate) fn abort(&self, name: &str) {
+        for task in lock(&self.tasks).running.extract_if(.., |task| lock(&task.shared).name == name)
+        {
+            task.handle.abort();
+        }
+    }
+
     /// Stops the tasks one by one, the newest first, each within the deadline. Returns the names
     /// of those that had to be aborted. Not cancel safe: call it once and await it.
     pub async fn shutdown(&self, deadline_each: Duration) -> Vec<String> {

@@ -13,6 +13,8 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
+pub(crate) mod tasks;
+
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
 use crate::agent::context::sessions::Sessions;
@@ -27,6 +29,7 @@ use crate::agent::node::removed::RemovedFlag;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::node::storage::{self, Storage};
 use crate::agent::routing;
+use crate::agent::state::backups::BackupState;
 use crate::agent::state::events::EventLog;
 use crate::agent::state::operations::Moves;
 use crate::agent::state::readiness::Admitted;
@@ -37,6 +40,7 @@ use crate::agent::state::{
 };
 use crate::agent::volume::fence::LeaseFence;
 use crate::engine::Engine;
+use crate::guard::Guard;
 use crate::names::Names;
 
 fn data_endpoint(
@@ -50,14 +54,14 @@ fn data_endpoint(
 
 /// Builds the context on top of the control plane. `open_engine` yields the engine and its guard;
 /// it runs once the data port is bound.
-pub(crate) async fn build_context<G>(
+pub(crate) async fn build_context(
     options: &UpOptions,
     (state_dir, storage): (&StateDir, &Storage),
     plane: &ControlPlane,
-    open_engine: impl Future<Output = Result<(Arc<dyn Engine>, G, Admitted)>>,
+    open_engine: impl Future<Output = Result<(Arc<dyn Engine>, Guard, Admitted)>>,
     platform: &Platform,
     mut random: StdRng,
-) -> Result<(Arc<Context>, G, (Endpoint, Peers))> {
+) -> Result<(Arc<Context>, Guard, (Endpoint, Peers))> {
     let clock = Arc::clone(&platform.clock);
     let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
@@ -89,7 +93,7 @@ pub(crate) async fn build_context<G>(
         events: event_log(state_dir, plane),
         map: plane.map.clone(),
         leases: plane.leases.clone(),
-        members: plane.members.clone(),
+        members: platform.member_view(&plane.members),
         wire: Arc::clone(&plane.wire),
         control_peers: plane.peers.clone(),
         backend: Arc::clone(&storage.backend),
@@ -108,10 +112,7 @@ pub(crate) async fn build_context<G>(
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
         takeover_journals: state_dir.folder.join("takeovers"),
-        backups: state::backups::BackupState::new(
-            &state_dir.folder,
-            platform.backup_store.clone(),
-        )?,
+        backups: BackupState::new(&state_dir.folder, platform.backup_store.clone())?,
         readiness: readiness::Readiness::default(),
         runs: state::lifecycle::Runs::default(),
         update_failures: state::updates::UpdateFailures::default(),

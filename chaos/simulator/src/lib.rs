@@ -85,6 +85,12 @@ impl Host {
         }))
     }
 
+    /// Moves the calling thread's process to this host.
+    pub fn enter(&'static self) {
+        let me = scheduler::current().expect("the thread is in a simulation");
+        me.world().processes[me.process].host = Some(self);
+    }
+
     /// Sets how far its wall clock is ahead.
     pub fn set_clock_offset(&self, millis: i64) {
         self.clock_offset_ms.store(millis, Ordering::Relaxed);

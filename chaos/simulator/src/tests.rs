@@ -67,3 +67,12 @@ fn no_real_port_is_opened() {
     assert!(std::net::UdpSocket::bind(simulated.local_addr().unwrap()).is_err());
     assert!(std::net::TcpListener::bind("127.0.0.1:0").is_err());
 }
+
+#[test]
+fn a_host_hides_the_real_system_directories() {
+    simulate(1, || {
+        assert!(std::fs::read("/proc/loadavg").is_ok());
+        Host::new(Ipv4Addr::LOCALHOST, "/nonexistent".into()).enter();
+        assert!(std::fs::read("/proc/loadavg").is_err());
+    });
+}

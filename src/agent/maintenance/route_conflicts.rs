@@ -58,7 +58,7 @@ mod tests {
     /// Each of two nodes deploys a service with the same route while they are apart.
     async fn contested(names: [&str; 2]) -> TestCluster {
         let cluster = TestCluster::without_controllers(2).await;
-        cluster.net.cut(cluster.nodes[0].cx.me, cluster.nodes[1].cx.me);
+        cluster.isolate(1).await;
         for (node, name) in cluster.nodes.iter().zip(names) {
             let file = format!(
                 "services:\n  {name}:\n    command: [serve]\n    x-flocker: {{routes: ['http://a.test']}}\n"
@@ -66,7 +66,7 @@ mod tests {
             let deployment = crate::manifest::parse("test", file.as_bytes(), &|_| None);
             node.api.deploy(deployment.expect("a valid file")).await.expect("deploys");
         }
-        cluster.net.heal_all();
+        cluster.heal().await;
         let has_merged = || {
             let view = cluster.nodes[0].cx.map_view();
             view.services().count() == 2 && view.conflicts().count() == 1

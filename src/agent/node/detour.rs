@@ -114,6 +114,7 @@ mod tests {
     #[tokio::test]
     async fn a_snapshot_reaches_its_replica_through_a_third_node() {
         let cluster = TestCluster::start(3).await;
+        cluster.stop_task("peers");
         cluster.deploy(DATABASE).await;
         let volume = cluster.nodes[0].volume("data");
         let master = cluster.master_of(volume.id).await;

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use flocker_base::{Clock, SystemClock};
 use flocker_gossip::map::free_space::Disk;
+use flocker_gossip::membership::View;
 use flocker_replicate::Backend;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::{Engine, LaunchGate};
@@ -28,6 +30,20 @@ pub struct Platform {
     pub backup_store: Option<Arc<dyn BackupStore>>,
     /// Stops the agent as SIGTERM does.
     pub shutdown: CancellationToken,
+    #[cfg(test)]
+    pub(crate) members: Option<watch::Receiver<Arc<View>>>,
+}
+
+impl Platform {
+    /// The members as the agent's tasks see them. Unit tests can replace them.
+    pub(crate) fn member_view(
+        &self,
+        real: &watch::Receiver<Arc<View>>,
+    ) -> watch::Receiver<Arc<View>> {
+        #[cfg(test)]
+        let real = self.members.as_ref().unwrap_or(real);
+        real.clone()
+    }
 }
 
 impl Default for Platform {
@@ -39,6 +55,8 @@ impl Default for Platform {
             state_disk: None,
             backup_store: None,
             shutdown: CancellationToken::new(),
+            #[cfg(test)]
+            members: None,
         }
     }
 }

@@ -144,6 +144,9 @@ mod tests {
     #[tokio::test]
     async fn the_metrics_say_what_the_status_says() {
         let cluster = TestCluster::start(1).await;
+        for task in ["clock", "pool", "sizes"] {
+            cluster.stop_task(task);
+        }
         cluster.deploy(DATABASE).await;
         let node = cluster.master_of(cluster.nodes[0].volume("data").id).await;
         node.cx.health.set_clock(Some("its clock drifts".to_owned()));

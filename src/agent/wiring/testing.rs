@@ -1,59 +1,44 @@
-//! A cluster of agents in one process, for unit tests.
+//! A cluster of production agents on the simulator, for unit tests.
 //!
-//! Each node has a real [`Context`] with the real map, leases and replicator. Services run on a
-//! [`FakeEngine`], volumes are in a [`MemoryBackend`], control messages travel over a
-//! [`MemoryNet`], and volume data over QUIC on loopback. All nodes are live unless a test says otherwise.
+//! The agents share the test's runtime, so a test can use their [`Context`]. Time is virtual and UDP is simulated.
+//! Services run on a [`FakeEngine`], volumes are in a [`MemoryBackend`], and the guard agrees to everything.
 
-use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flocker_base::{Clock, ClusterId, Name, StoreId, SystemClock, VolumeId};
+use flocker_base::sync::locked;
+use flocker_base::{Name, StoreId, VolumeId, durable};
+use flocker_engine::guard::wire::{Reply, Request};
 use flocker_gossip::addresses::AddressBookStore;
-use flocker_gossip::control::{Admission, Kind, MemoryNet};
-use flocker_gossip::identity::{Authority, NodeIdentity};
-use flocker_gossip::join::{BlockedTokens, Redemptions};
-use flocker_gossip::lease::{self, LeaseConfig, LeaseEvent};
-use flocker_gossip::map::sync::{self, Peer, PeerView};
-use flocker_gossip::map::{Edit, Map, MapConfig, free_space};
-use flocker_gossip::membership::{Liveness, Member, View};
-use flocker_gossip::model::{NodeFacts, NodeSpec, ServiceSpec, VolumeSpec};
-use flocker_gossip::store::StateDb;
-use flocker_quic::{Endpoint, EndpointConfig, Peers};
-use flocker_replicate::Backend;
+use flocker_gossip::map::free_space;
+use flocker_gossip::membership::Liveness;
+use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_replicate::backend::memory::MemoryBackend;
+use flocker_simulator::{Host, NodeClock, guard};
+use futures_util::FutureExt as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tempfile::TempDir;
-use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 mod containers;
+mod members;
 
-use super::build_context;
+use super::tasks::Resources;
 use crate::agent::api::AgentOperations;
-use crate::agent::api::tokens::TokenContext;
 use crate::agent::config::UpOptions;
 use crate::agent::config::storage::StorageChoice;
 use crate::agent::context::Context;
-use crate::agent::node::admission::AdmissionState;
-use crate::agent::node::control_plane::ControlPlane;
-use crate::agent::node::docker::DockerStatus;
-use crate::agent::node::removed::Refused;
-use crate::agent::node::state_dir::StateDir;
-use crate::agent::node::storage::Storage;
-use crate::agent::peer::data_port::{self, DataPort};
-use crate::agent::peer::rpc_server::RpcServer;
-use crate::agent::state::readiness::Admitted;
-use crate::agent::volume::controller;
-use crate::agent::volume::hooks::HookState;
+use crate::agent::{Agent, Platform};
+use crate::api::{TokenCreate, TokenOperations as _};
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
 use crate::style::Style;
+use members::MemberView;
 
 /// One service `db` with the volume `data`, which has one replica if there is a node for it.
 pub(crate) const DATABASE: &str = "\
@@ -66,12 +51,14 @@ volumes:
     x-flocker: {replicas: 1, remote-replicas: 0}
 ";
 
-/// Long enough that no lease expires during a test on a busy machine.
+/// Long enough that no lease expires during a real-time test on a busy machine.
 const LEASE: Duration = Duration::from_secs(30);
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
 /// How long [`eventually`] waits before it fails the test.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const MAX_POLL_PAUSE: Duration = Duration::from_millis(200);
+const BOOT_ID: &[u8] = b"00000001-0000-4000-8000-000000000000\n";
+const UPTIME: Duration = Duration::from_secs(3600);
 
 pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("a valid name")
@@ -80,23 +67,37 @@ pub(crate) fn name(text: &str) -> Name {
 /// Polls until `probe` returns a value, and fails the test if it never does.
 pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     let polling = async {
+        let mut pause = Duration::from_millis(5);
         loop {
             if let Some(value) = probe().await {
                 return value;
             }
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(pause).await;
+            pause = MAX_POLL_PAUSE.min(pause * 5 / 4);
         }
     };
     let found = tokio::time::timeout(WAIT_TIMEOUT, polling).await;
     found.unwrap_or_else(|_elapsed| panic!("timed out waiting until {what}"))
 }
 
+/// What the nodes of a cluster run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Profile {
+    /// No controllers, so that a test can run their steps itself.
+    Passive,
+    /// All tasks, without Docker.
+    Processes,
+    /// All tasks, with Docker.
+    Containers,
+}
+
 /// Nodes `node-1`, `node-2` and so on. Dropping it ends their tasks.
+#[derive(Default)]
 pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
-    pub(crate) net: MemoryNet,
-    members: watch::Sender<Arc<View>>,
+    isolated: Mutex<BTreeSet<StoreId>>,
     tasks: JoinSet<()>,
+    _host_root: Option<TempDir>,
 }
 
 /// One agent.
@@ -108,66 +109,141 @@ pub(crate) struct TestNode {
     pub(crate) api: AgentOperations,
     /// Where it looks for its peers.
     pub(crate) book: AddressBookStore,
+    agent: Agent,
+    ip: Ipv4Addr,
+    members: MemberView,
     space: Arc<Space>,
-    lease_events: Option<mpsc::Receiver<LeaseEvent>>,
-    directory: TempDir,
+    /// A passive node keeps open what its controllers would have taken.
+    _resources: Option<Resources>,
+    _directory: TempDir,
 }
 
 impl TestCluster {
-    /// Starts the nodes with their reconcile loops.
     pub(crate) async fn start(size: u8) -> Self {
-        Self::without_controllers(size).await.with_controllers()
+        Self::simulate(&vec!["test"; size.into()], Profile::Processes).await
     }
 
-    fn with_controllers(self) -> Self {
-        let mut cluster = self;
-        for node in &mut cluster.nodes {
-            let hooks = HookState::open(&node.directory.path().join("readied")).expect("opens");
-            let (cx, mut events) =
-                (Arc::clone(&node.cx), node.lease_events.take().expect("unused"));
-            cluster.tasks.spawn(async move {
-                let run = controller::run(cx, REPLACE_AFTER, hooks.into(), &mut events, never());
-                run.await.expect("the reconcile loop runs");
+    pub(crate) async fn without_controllers(size: u8) -> Self {
+        Self::simulate(&vec!["test"; size.into()], Profile::Passive).await
+    }
+
+    async fn simulate(regions: &[&str], profile: Profile) -> Self {
+        flocker_simulator::enter(1);
+        // This `/proc` has only a boot id, so the agents know nothing of the real machine's load.
+        let root = tempfile::tempdir().expect("a directory");
+        let random = root.path().join("proc/sys/kernel/random");
+        std::fs::create_dir_all(&random).expect("creates");
+        durable::write_plain(&random.join("boot_id"), BOOT_ID, 0o600).expect("writes");
+        Host::new(Ipv4Addr::LOCALHOST, root.path().to_owned()).enter();
+        let cluster = Self::create(regions, profile, simulated_address).boxed_local().await;
+        Self { _host_root: Some(root), ..cluster }
+    }
+
+    /// One node for each region, outside the simulator: for tests that need TCP, child processes or FUSE.
+    pub(crate) async fn in_real_time(regions: &[&str], profile: Profile) -> Self {
+        let cluster = Self::create(regions, profile, loopback_address).boxed_local().await;
+        // A busy machine must neither make a node suspect nor affect placement.
+        if profile != Profile::Passive {
+            cluster.stop_task("pressure");
+        }
+        for node in 0..regions.len() {
+            cluster.change_member(node, |member| {
+                member.liveness = Liveness::Live;
+                member.load = None;
+                member.facts.capacity = None;
             });
         }
         cluster
     }
 
-    /// Starts the nodes without their reconcile loops, so that a test can run steps itself.
-    pub(crate) async fn without_controllers(size: u8) -> Self {
-        Self::create(&vec!["test"; size.into()], false).await
+    async fn create(regions: &[&str], profile: Profile, address: fn(u16) -> SocketAddrV4) -> Self {
+        // A process can have several clusters.
+        static NODES: AtomicU16 = AtomicU16::new(1);
+        let mut cluster = Self::default();
+        let clock = NodeClock::with_uptime(UPTIME);
+        for region in regions {
+            let address = address(NODES.fetch_add(1, Ordering::Relaxed));
+            Box::pin(cluster.add_node(region, profile, address, clock)).await;
+        }
+        if profile == Profile::Containers {
+            cluster.until_architectures_are_known().await;
+        }
+        cluster.until_connected().await;
+        cluster
     }
 
-    async fn create(regions: &[&str], docker: bool) -> Self {
-        let id = ClusterId::from_bytes([1; 16]);
-        let authority = Authority::generate(id, SystemClock.wall()).expect("an authority");
-        let disks: Vec<Disk> =
-            (1..).zip(regions).map(|it| Disk::create(it, id, &authority)).collect();
-        let nodes =
-            disks.iter().map(|disk| (disk.store(), Arc::new(disk.member(docker)))).collect();
-        let (publisher, members) = watch::channel(Arc::new(View { nodes }));
-        let maps = Arc::new(AllMaps(disks.iter().map(|disk| disk.map.clone()).collect()));
-        let (net, tasks) = (MemoryNet::new(), JoinSet::new());
-        let mut cluster = Self { nodes: Vec::new(), net, members: publisher, tasks };
-        let mut addresses = Vec::new();
-        for disk in disks {
-            if docker {
-                cluster
-                    .tasks
-                    .spawn(containers::fake_docker(&options(disk.directory.path()).docker));
-            }
-            let plane = cluster.control_plane(&disk, &members, &maps).await;
-            let (book, control) = (plane.book.clone(), plane.endpoint.local_addr());
-            let store = disk.store();
-            addresses.push((book, store, control, Box::pin(cluster.add_node(disk, plane)).await));
+    async fn add_node(
+        &mut self,
+        region: &str,
+        profile: Profile,
+        address: SocketAddrV4,
+        clock: NodeClock,
+    ) {
+        let number = self.nodes.len() + 1;
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut options = options(directory.path(), address);
+        options.name = Some(name(&format!("node-{number}")));
+        options.region = Some(name(region));
+        if let Some(first) = self.nodes.first() {
+            let token = first.api.create_token(TokenCreate::lasting(600_000)).await;
+            options.join = Some(token.expect("a token").join);
         }
-        for (book, ..) in &addresses {
-            for (_, store, control, data) in &addresses {
-                book.learn(*store, &[*control], &[*data]).expect("learns the addresses");
-            }
+        // An agent that finds no guard would start this program as one.
+        let guard = guard::serve(directory.path(), |_, request| match request {
+            Request::Extend(_) => Reply::Extended(Vec::new()),
+            Request::List => Reply::Held(Vec::new()),
+            _ => Reply::Done,
+        });
+        self.tasks.spawn(guard.expect("listens"));
+        if profile == Profile::Containers {
+            self.tasks.spawn(containers::fake_docker(&options.docker));
         }
-        cluster.converge().await;
-        cluster
+
+        let engine = Arc::new(FakeEngine::new(Arc::new(clock)));
+        let opened: Arc<dyn Engine> = engine.clone();
+        let space = Arc::<Space>::default();
+        let members = MemberView::default();
+        let platform = Platform {
+            clock: Arc::new(clock),
+            backend: Some(Arc::new(MemoryBackend::new().expect("a backend"))),
+            engine: Some(Box::new(move |_| Arc::clone(&opened))),
+            state_disk: Some(space.clone()),
+            members: Some(members.shown.subscribe()),
+            ..Platform::default()
+        };
+        let random = StdRng::seed_from_u64(number as u64);
+        let opening = Box::pin(Agent::open(&options, None, &platform, random));
+        let (agent, resources) = opening.await.expect("the agent starts");
+        self.tasks.spawn(members.clone().follow(resources.plane.members.clone()));
+        let api = resources.operations.clone();
+        let book = resources.plane.book.clone();
+        let unused = if profile == Profile::Passive {
+            agent.spawn_infrastructure(&resources);
+            Some(resources)
+        } else {
+            agent.spawn_tasks(resources, &options);
+            None
+        };
+        self.nodes.push(TestNode {
+            cx: Arc::clone(&agent.cx),
+            engine,
+            api,
+            book,
+            agent,
+            ip: *address.ip(),
+            members,
+            space,
+            _resources: unused,
+            _directory: directory,
+        });
+    }
+
+    /// Ends a task on all nodes, for a test that does its work by hand.
+    pub(crate) fn stop_task(&self, name: &str) {
+        for supervisor in self.nodes.iter().map(|node| &node.agent.supervisor) {
+            assert!(supervisor.states().iter().any(|task| task.name == name), "no task '{name}'");
+            supervisor.abort(name);
+        }
     }
 
     /// Deploys a Compose file through the first node, and waits until every map has it.
@@ -187,123 +263,29 @@ impl TestCluster {
         master
     }
 
-    /// Changes what membership says of a node, which keeps running.
-    pub(crate) fn set_liveness(&self, node: usize, liveness: Liveness) {
-        self.change_member(node, |member| member.liveness = liveness);
-    }
-
-    /// Changes what all nodes know of one.
-    pub(crate) fn change_member(&self, node: usize, change: impl FnOnce(&mut Member)) {
-        let (store, mut nodes) = (self.nodes[node].cx.me, self.members.borrow().nodes.clone());
-        change(Arc::make_mut(nodes.get_mut(&store).expect("a member")));
-        self.members.send_replace(Arc::new(View { nodes }));
-    }
-
-    /// Waits until all nodes have the same map.
+    /// Waits until all nodes that are not isolated have the same map.
     pub(crate) async fn converge(&self) {
-        let same = || self.nodes.iter().all(|n| n.cx.map.root() == self.nodes[0].cx.map.root());
-        eventually("the maps are equal", async || same().then_some(())).await;
-    }
-
-    async fn control_plane(
-        &mut self,
-        disk: &Disk,
-        members: &watch::Receiver<Arc<View>>,
-        maps: &Arc<AllMaps>,
-    ) -> ControlPlane {
-        let (store, db) = (disk.store(), &disk.state.db);
-        let (wire, seed) = (self.net.node(store), u64::from(disk.number));
-        let (map_sync, push, pull) =
-            sync::build(disk.map.clone(), Arc::clone(&wire), Arc::<AllMaps>::clone(maps), seed);
-        let (leases, driver, votes) =
-            lease::start(LeaseConfig::of(LEASE), db, Arc::clone(&wire), clock(), seed)
-                .expect("the leases start");
-        for (kind, handler) in [(Kind::MapPush, push), (Kind::MapPull, pull), (Kind::Lease, votes)]
-        {
-            self.net.handle(store, kind, handler);
-        }
-        self.tasks.spawn(async move { map_sync.run(never()).await.expect("the map syncs") });
-        self.tasks.spawn(async move { driver.run(never()).await });
-
-        // It carries no messages: a move watches the connection to notice that its target is gone.
-        let (config, identity) = (EndpointConfig::control(LOOPBACK), disk.state.identity.to_quic());
-        let endpoint = Endpoint::bind_with_clock(&config, &identity, clock()).expect("binds");
-        let listening = endpoint.clone();
-        self.tasks.spawn(async move {
-            let mut open = Vec::new();
-            while let Some(connection) = listening.accept().await {
-                open.push(connection);
-            }
-        });
-        let book = AddressBookStore::open(db.database()).expect("opens");
-        ControlPlane {
-            peers: Peers::new(endpoint.clone(), book.control()),
-            endpoint,
-            wire,
-            map: disk.map.clone(),
-            lease_events: leases.events(),
-            leases,
-            members: members.clone(),
-            member_events: broadcast::channel(1).1,
-            book,
-            standing: AdmissionState {
-                redemptions: Redemptions::new(db.database()),
-                blocked: BlockedTokens::default(),
-                admission: Arc::new(AdmitAll),
-                refused: Refused::default(),
-            },
-            containers: DockerStatus::look(options(disk.directory.path()).docker).await,
-        }
-    }
-
-    /// Builds the node's context and starts its servers. Returns the address of its data port.
-    async fn add_node(&mut self, disk: Disk, plane: ControlPlane) -> SocketAddr {
-        let Disk { number, directory, state, space, .. } = disk;
-        let storage = Storage {
-            backend: Arc::new(MemoryBackend::new().expect("a backend")) as Arc<dyn Backend>,
-            kind: name("memory"),
-            folder: directory.path().to_owned(),
-            shown: String::new(),
-            pool: None,
-        };
-        let engine = Arc::new(FakeEngine::new(clock()));
-        let open_engine =
-            async { Ok((Arc::clone(&engine) as Arc<dyn Engine>, (), Admitted::default())) };
-        let (options, random) = (options(directory.path()), StdRng::seed_from_u64(number.into()));
-        let platform = crate::agent::Platform::default();
-        let built =
-            build_context(&options, (&state, &storage), &plane, open_engine, &platform, random);
-        let (cx, (), (endpoint, peers)) = built.await.expect("builds the context");
-
-        let server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));
-        server.ready(Arc::clone(&cx));
-        self.net.handle(cx.me, Kind::Agent, server);
-        let (address, port) = (endpoint.local_addr(), DataPort::of(&cx, &plane.standing.admission));
-        self.tasks.spawn(data_port::run(endpoint, peers, port, never()));
-        let replicator = cx.replicator.clone();
-        self.tasks.spawn(async move { replicator.run(never()).await });
-
-        let AdmissionState { redemptions, blocked, .. } = plane.standing;
-        let tokens = TokenContext { own_address: LOOPBACK, redemptions, blocked };
-        let api = AgentOperations {
-            cx: Arc::clone(&cx),
-            authority: ([0; 32], false),
-            tokens,
-            project_edits: Arc::default(),
-            fetches: Arc::default(),
-        };
-        let (book, lease_events) = (plane.book, Some(plane.lease_events));
-        self.nodes.push(TestNode { cx, engine, api, book, space, lease_events, directory });
-        address
+        eventually("the maps are equal", async || {
+            let connected =
+                self.nodes.iter().filter(|node| !locked(&self.isolated).contains(&node.cx.me));
+            let roots: Vec<_> = connected.map(|node| node.cx.map.root()).collect();
+            roots.iter().all(|root| *root == roots[0]).then_some(())
+        })
+        .await;
     }
 }
 
-impl Drop for TestCluster {
+impl Drop for TestNode {
     fn drop(&mut self) {
-        // The network holds the handlers, and they hold the network.
-        for node in &self.nodes {
-            self.net.remove(node.cx.me);
+        let tasks = self.agent.supervisor.states();
+        tasks.iter().for_each(|task| self.agent.supervisor.abort(&task.name));
+        if let Some(control) = self.agent.control.take() {
+            // The first poll tells the thread to end.
+            control.stop().now_or_never();
         }
+        // The supervisor restarts a task that fails or panics, which would hide that from the test.
+        let failed = tasks.iter().find(|task| task.last_error.is_some());
+        assert!(failed.is_none() || std::thread::panicking(), "{failed:?}");
     }
 }
 
@@ -350,15 +332,6 @@ impl TestNode {
     }
 }
 
-/// What a node stores, before anything of it runs.
-struct Disk {
-    number: u8,
-    directory: TempDir,
-    state: StateDir,
-    map: Map,
-    space: Arc<Space>,
-}
-
 #[derive(Debug, Default)]
 struct Space {
     is_full: AtomicBool,
@@ -370,89 +343,20 @@ impl free_space::Disk for Space {
     }
 }
 
-impl Disk {
-    fn create((number, region): (u8, &&str), cluster: ClusterId, authority: &Authority) -> Self {
-        let (directory, now) = (tempfile::tempdir().expect("a directory"), SystemClock.wall());
-        let folder = directory.path().to_owned();
-        let db = StateDb::open(&folder.join("state.redb"), now, [number; 10]).expect("opens");
-        let store = db.store_id();
-        let identity =
-            NodeIdentity::found(cluster, store, authority.clone(), now).expect("an identity");
-        let (name, region) = (name(&format!("node-{number}")), name(region));
-        let space = Arc::<Space>::default();
-        let config = MapConfig { disk: Arc::<Space>::clone(&space), ..MapConfig::default() };
-        let map = Map::open_with(db.open_map().expect("opens"), store, clock(), config);
-        let map = map.expect("opens");
-        let node = NodeSpec::new(store, name.clone(), region.clone());
-        map.edit([Edit::PutNode(node)]).expect("records the node");
-        let (known, seeds) = (Vec::new(), Vec::new());
-        let state = StateDir { folder, db, identity, name, region, known, seeds, founded: false };
-        Self { number, directory, state, map, space }
-    }
-
-    fn store(&self) -> StoreId {
-        self.state.db.store_id()
-    }
-
-    fn member(&self, docker: bool) -> Member {
-        Member {
-            facts: NodeFacts {
-                name: self.state.name.clone(),
-                region: self.state.region.clone(),
-                control: LOOPBACK,
-                data: LOOPBACK,
-                http: None,
-                version: crate::agent::node::capability::announcement(),
-                zone: None,
-                public: None,
-                capacity: None,
-                storage: Some(name("memory")),
-                docker,
-            },
-            liveness: Liveness::Live,
-            since: SystemClock.boot(),
-            incarnation: self.state.db.incarnation(),
-            map_root: None,
-            load: None,
-            values: BTreeMap::new(),
-        }
-    }
+/// Each node has its own IP address, because loss is set between those.
+fn simulated_address(node: u16) -> SocketAddrV4 {
+    let [high, low] = node.to_be_bytes();
+    SocketAddrV4::new(Ipv4Addr::new(198, 18, high, low), 4523)
 }
 
-/// Gives map synchronisation every node's current root, as membership would.
-struct AllMaps(Vec<Map>);
-
-impl PeerView for AllMaps {
-    fn live(&self) -> Vec<Peer> {
-        let peer =
-            |map: &Map| Peer { store: map.actor(), region: self.region(), root: Some(map.root()) };
-        self.0.iter().map(peer).collect()
-    }
-
-    fn region(&self) -> Name {
-        name("test")
-    }
+/// Each process has its own IP address, and each node two ports below the ephemeral range.
+fn loopback_address(node: u16) -> SocketAddrV4 {
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    SocketAddrV4::new(Ipv4Addr::new(127, 128 | high, middle, low), 10_000 + 2 * node)
 }
 
-struct AdmitAll;
-
-impl Admission for AdmitAll {
-    fn is_removed(&self, _store: StoreId) -> bool {
-        false
-    }
-}
-
-fn clock() -> Arc<dyn Clock> {
-    Arc::new(SystemClock)
-}
-
-/// A token that is never cancelled: tasks end when the cluster is dropped.
-fn never() -> CancellationToken {
-    CancellationToken::new()
-}
-
-/// Options that keep the node on loopback and inside its directory.
-fn options(directory: &Path) -> UpOptions {
+/// Options that keep the node on its address and inside its directory.
+fn options(directory: &Path, control: SocketAddrV4) -> UpOptions {
     UpOptions {
         join: None,
         name: None,
@@ -464,9 +368,9 @@ fn options(directory: &Path) -> UpOptions {
         storage: StorageChoice::Auto,
         pool_bytes: None,
         socket: directory.join("api.sock"),
-        bind: LOOPBACK.ip(),
-        control_port: 0,
-        data_port: 0,
+        bind: (*control.ip()).into(),
+        control_port: control.port(),
+        data_port: control.port() + 1,
         http: None,
         https_port: 0,
         ftp_ports: 50_000..=50_999,
@@ -484,7 +388,7 @@ fn options(directory: &Path) -> UpOptions {
         plugin: None,
         bandwidth: Vec::new(),
         watchdog: None,
-        quarantine_after: Duration::MAX,
+        quarantine_after: Duration::from_secs(7 * 24 * 3600),
         seeds: Vec::new(),
         outside: None,
         exit_with_parent: false,

@@ -20,7 +20,7 @@ use super::sender::Sender;
 use super::*;
 use crate::agent::api::diagnosis::Diagnosis;
 use crate::agent::api::status::causes::group;
-use crate::agent::wiring::testing::{TestCluster, name};
+use crate::agent::wiring::testing::{Profile, TestCluster, name};
 use crate::manifest::SecretValue;
 
 fn crash() -> Finding {
@@ -154,7 +154,7 @@ async fn watch(cluster: &TestCluster, node: usize, steps: u32) {
 
 #[tokio::test]
 async fn the_next_node_repeats_a_failed_message_and_none_repeats_a_delivered_one() {
-    let cluster = TestCluster::without_controllers(3).await;
+    let cluster = TestCluster::in_real_time(&["test"; 3], Profile::Passive).await;
     let (mock, cx) = (mock(&cluster).await, &cluster.nodes[2].cx);
     let turn = || receivers(&cx.map_view())[0].sender(cx);
     for (node, status, warnings) in [(0, 500, 0), (1, 302, 1), (2, 204, 0), (0, 200, 0)] {
@@ -175,7 +175,7 @@ async fn the_next_node_repeats_a_failed_message_and_none_repeats_a_delivered_one
 
 #[tokio::test]
 async fn a_node_with_a_full_disk_sends_once() {
-    let cluster = TestCluster::without_controllers(1).await;
+    let cluster = TestCluster::in_real_time(&["test"], Profile::Passive).await;
     let mock = mock(&cluster).await;
     cluster.nodes[0].fill_disk();
     watch(&cluster, 0, 5).await;
@@ -214,7 +214,7 @@ async fn a_bad_address_is_refused_without_being_shown_and_changes_nothing() {
 
 #[tokio::test]
 async fn a_failure_outlasts_its_message_until_the_receiver_can_be_reached() {
-    let cluster = TestCluster::without_controllers(1).await;
+    let cluster = TestCluster::in_real_time(&["test"], Profile::Passive).await;
     let (cx, socket) = (&cluster.nodes[0].cx, tokio::net::TcpSocket::new_v4().unwrap());
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     add_receiver(cx, "ops", &format!("http://{}", socket.local_addr().unwrap())).await.unwrap();

@@ -2,7 +2,6 @@
 
 use flocker_base::BootTime;
 use flocker_base::sync::locked;
-use flocker_gossip::membership::Liveness;
 
 use super::*;
 use crate::agent::migration::shedding;
@@ -149,7 +148,7 @@ async fn a_rebalance_moves_nothing_while_a_node_of_the_region_is_suspected() {
     cluster.master_of(volume).await;
     cluster.up(&prefer("node-2")).await;
 
-    cluster.set_liveness(2, Liveness::Suspected);
+    cluster.isolate(2).await;
     for dry_run in [true, false] {
         let report =
             ask(&cluster, PlacementRequest::Rebalance { dry_run }).await.expect("a report");
@@ -158,16 +157,24 @@ async fn a_rebalance_moves_nothing_while_a_node_of_the_region_is_suspected() {
     }
     assert!(cluster.nodes[0].cx.holds(volume).is_some());
 
-    cluster.set_liveness(2, Liveness::Live);
-    cluster.set_liveness(3, Liveness::Suspected);
+    cluster.heal().await;
+    cluster.isolate(3).await;
     let plan = ask(&cluster, PlacementRequest::Rebalance { dry_run: true }).await.expect("a plan");
     assert_eq!((plan.moves.len(), plan.obstacles.len()), (1, 0), "{plan:?}");
 }
 
+/// A cluster in the mode `advise`, to which the test feeds the measurements.
+async fn advising() -> TestCluster {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.stop_task("pressure");
+    ask(&cluster, PlacementRequest::SetMode(RebalanceMode::Advise)).await.expect("sets it");
+    cluster.up(&file("{}")).await;
+    cluster
+}
+
 #[tokio::test]
 async fn a_node_under_pressure_advises_a_move_and_in_auto_mode_makes_it() {
-    let cluster = TestCluster::with_containers(3).await;
-    cluster.up(&file("{}")).await;
+    let cluster = advising().await;
     let volume = cluster.nodes[0].volume("data").id;
     let hot = cluster.master_of(volume).await;
     let cpu = |cpu_milli| Utilization { cpu_milli, memory: 1, io_milli: 0 };
@@ -274,13 +281,14 @@ volumes: {{a: {volume}, db: {volume}}}
     cluster.converge().await;
     let plan = ask(&cluster, PlacementRequest::Rebalance { dry_run: true }).await.expect("a plan");
     let target = |service| plan.moves.iter().find(|it| it.name == name(service)).map(|it| &it.to);
-    assert_eq!((target("db"), target("a")), (Some(&name("node-4")), None), "{plan:?}");
+    // A group is named after the service with the lowest id, which is random.
+    let group = target("db").or(target("side"));
+    assert_eq!((group, target("a")), (Some(&name("node-4")), None), "{plan:?}");
 }
 
 #[tokio::test]
 async fn a_replica_leaves_a_disk_that_stays_nearly_full() {
-    let cluster = TestCluster::with_containers(3).await;
-    cluster.up(&file("{}")).await;
+    let cluster = advising().await;
     let volume = cluster.nodes[0].volume("data").id;
     let master = cluster.master_of(volume).await;
     let (cx, replicas) = (&master.cx, || master.cx.placement(volume).expect("placed").replicas);
@@ -305,7 +313,7 @@ async fn a_replica_leaves_a_disk_that_stays_nearly_full() {
         locked(&cx.balance).replacement.is_some()
     };
     assert!(!has_begun(0).await && !has_begun(3).await, "the mode is advise");
-    relief::enable(cx);
+    ask(&cluster, PlacementRequest::SetMode(RebalanceMode::Auto)).await.expect("sets it");
     assert!(has_begun(63).await);
     eventually("the replica is replaced", async || {
         (replicas().len() == 2 && !replicas().contains(&full)).then_some(())

@@ -160,7 +160,7 @@ async fn three_of_five_nodes_keep_an_image_and_a_lost_holder_is_replaced() {
     };
     let first = eventually("three nodes have it", holders).await;
     for lost in (1..5).filter(|node| first.contains(&cluster.nodes[*node].cx.me)).take(2) {
-        cluster.set_liveness(lost, flocker_gossip::membership::Liveness::Suspected);
+        cluster.isolate(lost).await;
     }
     assert_ne!(eventually("three live nodes have it", holders).await, first);
 }

@@ -1,7 +1,5 @@
 //! Health, dependencies and singletons, on nodes whose containers are fakes.
 
-use flocker_gossip::membership::Liveness;
-
 use crate::agent::state::instance::{Condition, Health};
 use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually, name};
 use crate::api::{Operations as _, ServiceRequest, ServiceState};
@@ -99,7 +97,7 @@ async fn a_new_worker_has_no_second_instance_while_its_agent_is_away() {
     cluster.settle().await;
     home.cx.stateless.until_told(&home.cx.live_peers(), std::time::Duration::from_secs(60)).await;
     let index = cluster.nodes.iter().position(|node| node.cx.me == home.cx.me).expect("a node");
-    cluster.set_liveness(index, Liveness::Suspected);
+    cluster.isolate(index).await;
     eventually("another node says why it waits", async || {
         let mut failures = cluster.nodes.iter().flat_map(|node| node.cx.events.failures_of(id));
         failures.find(|failure| failure.text.contains("unreachable node"))

@@ -8,17 +8,13 @@ use super::*;
 use crate::agent::state::lifecycle::schedule::History;
 use crate::agent::testing::{TestCluster, TestNode, eventually};
 use crate::api::{Destination, MoveRequest, Operations as _};
-use crate::supervisor::BackOff;
 
 /// The service `app` has these keys.
-async fn cluster(keys: &str) -> (TestCluster, Supervisor, ServiceSpec) {
+async fn cluster(keys: &str) -> (TestCluster, ServiceSpec) {
     let cluster = TestCluster::with_containers(3).await;
-    let supervisor =
-        Supervisor::new(Arc::clone(&cluster.nodes[0].cx.clock), BackOff::default()).unwrap();
-    cluster.nodes.iter().for_each(|node| spawn(&supervisor, &node.cx));
     cluster.up(&format!("services: {{app: {{image: app, {keys}}}}}")).await;
     let service = cluster.nodes[0].service("app");
-    (cluster, supervisor, service)
+    (cluster, service)
 }
 
 fn away(cluster: &TestCluster, service: &ServiceSpec, from: &TestNode) -> MoveRequest {
@@ -28,7 +24,7 @@ fn away(cluster: &TestCluster, service: &ServiceSpec, from: &TestNode) -> MoveRe
 
 #[tokio::test]
 async fn a_run_ends_with_its_session_and_only_a_forced_move_interrupts_it() {
-    let (cluster, _tasks, service) = cluster("volumes: [/data]").await;
+    let (cluster, service) = cluster("volumes: [/data]").await;
     let volume = service.volume_id().unwrap();
     let node = cluster.master_of(volume).await;
     let start = async || {
@@ -53,7 +49,7 @@ async fn a_run_ends_with_its_session_and_only_a_forced_move_interrupts_it() {
 
 #[tokio::test]
 async fn a_job_that_is_due_runs_on_one_node_and_its_result_moves_with_it() {
-    let (cluster, _tasks, service) = cluster("x-flocker: {schedule: '0 0 29 2 *'}").await;
+    let (cluster, service) = cluster("x-flocker: {schedule: '0 0 29 2 *'}").await;
     let (volume, id) = (service.volume_id().unwrap(), id_of(service.id, SCHEDULED));
     let node = cluster.master_of(volume).await;
     let history = || History::of(&node.cx.map_view(), service.id);

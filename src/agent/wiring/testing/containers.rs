@@ -3,19 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::UnixListener;
 
-use super::{TestCluster, TestNode, clock, eventually, name};
+use super::{Profile, TestCluster, TestNode, eventually, name};
 use crate::agent::context::lookup;
-use crate::agent::migration::relocate;
-use crate::agent::service;
 use crate::agent::state::{images, updates};
 use crate::api::{ApiError, Operations as _, ProjectReply, ProjectRequest, ServiceState};
 use crate::manifest::loader::{self, Loaded, Options};
-use crate::supervisor::{BackOff, Supervisor};
 
 /// An HTTP status and a body.
 type DockerAnswer = (u16, &'static str);
@@ -59,27 +55,16 @@ impl TestCluster {
 
     /// The same with one node for each of these regions.
     pub(crate) async fn in_regions(regions: &[&str]) -> Self {
-        let mut cluster = Self::create(regions, true).await.with_controllers();
-        let supervisor = Supervisor::new(clock(), BackOff::default()).expect("a supervisor");
-        cluster.nodes.iter().for_each(|node| service::spawn(&supervisor, &node.cx));
-        for cx in cluster.nodes.iter().map(|node| Arc::clone(&node.cx)) {
-            supervisor.spawn("relocation", move |stop| relocate::run(Arc::clone(&cx), stop));
-        }
-        cluster.tasks.spawn(async move {
-            let _kept = supervisor;
-            std::future::pending::<()>().await;
-        });
+        Self::simulate(regions, Profile::Containers).await
+    }
+
+    pub(super) async fn until_architectures_are_known(&self) {
         eventually("the nodes' architectures are known", async || {
-            let view = cluster.nodes[0].cx.map_view();
-            cluster
-                .nodes
-                .iter()
-                .all(|node| images::architecture(&view, node.cx.me).is_some())
-                .then_some(())
+            let view = self.nodes[0].cx.map_view();
+            let is_known = |node: &TestNode| images::architecture(&view, node.cx.me).is_some();
+            self.nodes.iter().all(is_known).then_some(())
         })
         .await;
-        cluster.converge().await;
-        cluster
     }
 
     /// Deploys a Compose file as a project through the first node.

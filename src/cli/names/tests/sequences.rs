@@ -5,7 +5,6 @@
 //! `FLOCKER_PROJECT_SEEDS` sets the number of sequences, and `FLOCKER_PROJECT_SEED` the first.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use flocker_base::sync::locked;
 use rand::rngs::StdRng;
@@ -484,20 +483,11 @@ fn random_edits_and_commands_neither_lose_nor_mix_data() {
         |name, default| std::env::var(name).map_or(default, |text| text.parse().expect(name));
     let (first, count): (u64, u64) =
         (setting("FLOCKER_PROJECT_SEED", 0), setting("FLOCKER_PROJECT_SEEDS", 24));
-    let (next, tally) = (AtomicU64::new(first), Tally::default());
-    // A sequence mostly waits on the agents' timers.
-    std::thread::scope(|threads| {
-        for _ in 0..8 {
-            threads.spawn(|| {
-                let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-                for seed in seeds.take_while(|seed| *seed < first + count) {
-                    let runtime =
-                        tokio::runtime::Builder::new_current_thread().enable_all().build();
-                    runtime.expect("a runtime").block_on(Box::pin(run(seed, &tally)));
-                }
-            });
-        }
-    });
+    let tally = Tally::default();
+    for seed in first..first + count {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("a runtime").block_on(Box::pin(run(seed, &tally)));
+    }
     let tally = locked(&tally);
     eprintln!("{count} sequences: {tally:?}");
     let expected =

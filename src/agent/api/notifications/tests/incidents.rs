@@ -238,9 +238,7 @@ async fn a_node_that_reaches_no_peer_sends_one_alert() {
     cluster.deploy(DATABASE).await;
     let master = cluster.master_of(cluster.nodes[0].volume("data").id).await.cx.me;
     let alone = cluster.nodes.iter().position(|node| node.cx.me != master).unwrap();
-    for node in (0..3).filter(|node| *node != alone) {
-        cluster.set_liveness(node, Liveness::Suspected);
-    }
+    cluster.isolate(alone).await;
     let sent = alerts(&cluster.nodes[alone].cx).await;
     let [alert] = &sent[..] else { panic!("{sent:?}") };
     assert_eq!([&alert["kind"], &alert["severity"]], ["no-majority", "critical"]);

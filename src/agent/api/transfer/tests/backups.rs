@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::agent::backup::definitions::capture;
+use crate::agent::testing::Profile;
 use crate::api::{SecretRequest, ServiceState};
 use crate::manifest::SecretValue;
 use crate::restic::{Access, Credentials, Key};
@@ -28,6 +29,13 @@ services:
 volumes: {data: , logs: , uploads: }
 secrets: {password: {external: true}}
 ";
+
+/// Nodes without scheduled backups, which would race with the tests' changes to the repositories.
+async fn start(regions: &[&str]) -> TestCluster {
+    let cluster = TestCluster::in_real_time(regions, Profile::Containers).await;
+    cluster.stop_task("backups");
+    cluster
+}
 
 async fn ask<T: DeserializeOwned>(
     cluster: &TestCluster,
@@ -105,7 +113,7 @@ async fn contents(cluster: &TestCluster, prefix: &str) -> [String; 3] {
 
 /// A cluster with backups enabled, whose volumes say "one".
 async fn shop(file: &str) -> (TestCluster, TempDir) {
-    let (cluster, location) = (TestCluster::with_containers(2).await, tempfile::tempdir().unwrap());
+    let (cluster, location) = (start(&["test"; 2]).await, tempfile::tempdir().unwrap());
     set_password(&cluster, "first").await;
     cluster.up(file).await;
     cluster.settle().await;
@@ -132,7 +140,7 @@ fn fixture() -> TempDir {
 
 #[tokio::test]
 async fn a_backup_of_format_1_is_restored_without_a_write_to_it_as_root() {
-    let (cluster, location) = (TestCluster::with_containers(3).await, fixture());
+    let (cluster, location) = (start(&["test"; 3]).await, fixture());
     let listing = || shell(location.path(), "find . -printf '%p %T@\\n' | sort");
     let (before, all) = (listing(), everything_from(location.path(), KEY));
     let plan = restore(&cluster, &Restore { is_plan: true, ..all.clone() }).await.unwrap();
@@ -162,7 +170,7 @@ async fn a_backup_of_format_1_is_restored_without_a_write_to_it_as_root() {
 
 #[tokio::test]
 async fn a_wrong_key_a_newer_format_and_a_damaged_pack_start_nothing_as_root() {
-    let (cluster, location) = (TestCluster::with_containers(1).await, fixture());
+    let (cluster, location) = (start(&["test"]).await, fixture());
     let (all, root) = (everything_from(location.path(), KEY), cluster.nodes[0].cx.map.root());
     let error =
         restore(&cluster, &everything_from(location.path(), &KEY.repeat(2))).await.unwrap_err();
@@ -254,7 +262,7 @@ async fn a_file_a_member_and_a_project_go_back_and_what_they_replace_is_kept_as_
 
 #[tokio::test]
 async fn a_restore_takes_nothing_of_another_project_as_root() {
-    let (cluster, location) = (TestCluster::with_containers(1).await, fixture());
+    let (cluster, location) = (start(&["test"]).await, fixture());
     set_password(&cluster, "theirs").await;
     cluster.try_up_as("other", SHOP, |_| {}).await.unwrap();
     cluster.settle().await;
@@ -305,8 +313,7 @@ async fn a_service_without_its_data_stays_stopped_and_a_set_stays_apart_as_root(
         ["volume uploads has opted out"]
     );
 
-    let (new, all) =
-        (TestCluster::in_regions(&["eu", "eu"]).await, everything_from(location.path(), KEY));
+    let (new, all) = (start(&["eu", "eu"]).await, everything_from(location.path(), KEY));
     assert!(restore(&new, &all).await.unwrap_err().hint.contains("--ignore-placement"));
     assert_eq!(
         restore(&new, &Restore { ignores_placement: true, ..all }).await.unwrap().stopped,
@@ -366,7 +373,7 @@ async fn retention_ignores_partial_backups_and_failures_reach_the_status_as_root
 
 #[tokio::test]
 async fn a_generated_key_is_returned_until_it_has_been_shown_as_root() {
-    let (cluster, location) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let (cluster, location) = (start(&["test"]).await, tempfile::tempdir().unwrap());
     let enable = async || {
         let asked =
             Enable { location: Some(access(location.path(), KEY).location), ..Enable::default() };

@@ -413,7 +413,7 @@ async fn an_ambiguous_or_busy_source_is_refused_and_an_unsearched_node_is_named(
     let world = World::new(3).await;
     (0..2).for_each(|node| world.volume(node, "my_shop_db_data", Some("db_data")));
     world.container(1, "backup", "job-1", &[("my_shop_db_data", "/data")]);
-    world.cluster.set_liveness(2, flocker_gossip::membership::Liveness::Suspected);
+    world.cluster.isolate(2).await;
     for (flags, why) in [
         ("", "several machines: node-1, node-2"),
         ("--from=node-2", "backup-job-1 on node-2 writes to"),
