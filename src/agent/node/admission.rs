@@ -25,6 +25,8 @@ pub(crate) struct MeshRecords {
     /// Whether the authority is outside the cluster.
     outside: bool,
     advertised: Advertised,
+    /// The members that it was told of, if it has just joined. The first has admitted it.
+    introduced: Vec<StoreId>,
     map: Map,
     book: AddressBookStore,
     redemptions: Redemptions,
@@ -39,11 +41,13 @@ impl MeshRecords {
         node: &NodeIdentity,
         map: &Map,
         book: &AddressBookStore,
+        introduced: Vec<StoreId>,
     ) -> Self {
         Self {
             me: db.store_id(),
             outside: node.authority().is_outside(),
             advertised: setup.advertised,
+            introduced,
             map: map.clone(),
             book: book.clone(),
             redemptions: Redemptions::new(db.database()),
@@ -73,14 +77,24 @@ impl Admission for MeshRecords {
 
     /// A node that knows nobody yet believes those that it was told of when it joined.
     fn is_stranger(&self, store: StoreId) -> bool {
+        let view = self.map.view();
+        if awaits_map(&self.introduced, store, |node| view.node(&node).is_some()) {
+            return true;
+        }
         if !self.outside {
             return false;
         }
-        let view = self.map.view();
         let knows_others = view.nodes().any(|node| node.spec.store != self.me);
         let told = || !self.book.control().addresses(store).is_empty();
         view.node(&store).is_none() && (knows_others || !told())
     }
+}
+
+/// Until a new node has the map, it cannot tell whether a peer that gossip names was removed.
+fn awaits_map(introduced: &[StoreId], peer: StoreId, is_listed: impl Fn(StoreId) -> bool) -> bool {
+    introduced.first().is_some_and(|sponsor| !is_listed(*sponsor))
+        && !introduced.contains(&peer)
+        && !is_listed(peer)
 }
 
 impl TokenSource for MeshRecords {
@@ -123,7 +137,11 @@ impl Roster for MeshRecords {
             control: self.advertised.controls(),
             data: self.advertised.datas(),
         };
-        let others = self.book.known().into_iter().filter(|n| n.store != self.me);
+        let others = self
+            .book
+            .known()
+            .into_iter()
+            .filter(|node| node.store != self.me && !Admission::is_removed(self, node.store));
         std::iter::once(me).chain(others).collect()
     }
 
@@ -147,4 +165,19 @@ pub(crate) struct AdmissionState {
     pub(crate) blocked: BlockedTokens,
     pub(crate) admission: Arc<dyn Admission>,
     pub(crate) refused: Refused,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_node_talks_only_to_introduced_peers_until_it_has_the_map() {
+        let [sponsor, member, removed] = [1, 2, 3].map(|id| StoreId::from_bytes([id; 16]));
+        let introduced = [sponsor, member];
+        assert!(awaits_map(&introduced, removed, |_| false));
+        assert!(!awaits_map(&introduced, member, |_| false));
+        assert!(!awaits_map(&introduced, removed, |node| node == sponsor));
+        assert!(!awaits_map(&[], member, |_| false), "it has not just joined");
+    }
 }

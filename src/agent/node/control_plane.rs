@@ -96,6 +96,7 @@ pub(crate) async fn start(
         map,
         book,
         seeds: state_dir.seeds.clone(),
+        introduced: state_dir.known.iter().map(|node| node.store).collect(),
         setup,
     };
     let stop = CancellationToken::new();
@@ -181,6 +182,7 @@ struct Builder {
     map: Map,
     book: AddressBookStore,
     seeds: Vec<Seed>,
+    introduced: Vec<StoreId>,
     setup: Setup,
 }
 
@@ -188,10 +190,10 @@ type Work = JoinSet<(&'static str, Result<()>)>;
 
 impl Builder {
     fn build(self, stop: &CancellationToken) -> Result<(ControlPlane, Work)> {
-        let Self { node, db, name, region, map, book, seeds, setup } = self;
+        let Self { node, db, name, region, map, book, seeds, introduced, setup } = self;
         let identity = node.to_quic();
         let endpoint = listen(&setup, &identity)?;
-        let mesh = Arc::new(MeshRecords::of(&setup, &db, &node, &map, &book));
+        let mesh = Arc::new(MeshRecords::of(&setup, &db, &node, &map, &book, introduced));
         let control = Control::new(endpoint.clone(), book.control(), mesh.clone());
         let wire = control.wire();
         let own_region = region.clone();
