@@ -14,6 +14,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::finding::Finding;
 use crate::agent::model::Unreadable;
+use crate::agent::node::removed::is_removed;
 use crate::agent::state::annotations;
 use crate::agent::volume::pending_edits::{self, Outcome};
 use crate::api::{
@@ -197,11 +198,20 @@ fn conflicts(cx: &Context, view: &MapView) -> ConflictList {
         UnreadableRecord { record: called(view, key), why: why.to_string() }
     };
     ConflictList {
-        fields: view.conflicts().map(field).collect(),
+        fields: view
+            .conflicts()
+            .filter(|conflict| !is_removed_node(view, &conflict.key))
+            .map(field)
+            .collect(),
         names: view.renamed().map(name).collect(),
         unreadable: view.unreadable().map(unreadable).collect(),
         alarms: view.alarms().iter().map(ToString::to_string).collect(),
     }
+}
+
+/// Two operators can remove a node at once, and then there is nothing to decide.
+fn is_removed_node(view: &MapView, key: &RecordKey) -> bool {
+    key.kind() == Kind::NODE && NodeSpec::id_of(key).is_some_and(|node| is_removed(view, node))
 }
 
 fn quarantine(cx: &Context, view: &MapView) -> QuarantineList {

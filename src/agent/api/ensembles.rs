@@ -64,9 +64,12 @@ fn about_volume(
     }
     for entry in found.iter_mut().filter(|one| one.id == id && !cx.is_live(master)) {
         let node = cx.name_of(master);
-        let text = format!(
-            "member {name} is down until {node} returns; if that is gone for good, see 'flocker service replace --help'"
-        );
+        let state = if view.node(&master).is_some_and(|listed| listed.removed) {
+            format!("because {node} was removed;")
+        } else {
+            format!("until {node} returns; if that is gone for good,")
+        };
+        let text = format!("member {name} is down {state} see 'flocker service replace --help'");
         *entry = Finding::warning(id.clone(), text).caused_by([Kind::NodeDown.of_node(&node)]);
     }
 }

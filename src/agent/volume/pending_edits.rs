@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::node::removed::is_removed;
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::service::updates;
 use crate::api::{ApiError, ErrorCode};
@@ -183,6 +184,10 @@ async fn send(cx: &Context, volume: VolumeId, amendment: &Amendment) -> Result<(
     match place_of(cx, volume) {
         Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
+        // The volume may have no replica left, and then never has a master again.
+        Place::There(master) if is_removed(&cx.map_view(), master) && removes(amendment) => {
+            make(cx, amendment.clone())
+        }
         Place::There(master) if !cx.is_live(master) => {
             let why = format!("its master {} is not responding", cx.name_of(master));
             Err(NotMade::Later(why))
@@ -197,6 +202,12 @@ async fn send(cx: &Context, volume: VolumeId, amendment: &Amendment) -> Result<(
             }
         }
     }
+}
+
+/// Whether it deletes a service, or puts a volume in the trash.
+fn removes(amendment: &Amendment) -> bool {
+    amendment.deletes()
+        || amendment.wanted::<VolumeSpec>().is_some_and(|volume| volume.policy.trash.is_some())
 }
 
 fn place_of(cx: &Context, volume: VolumeId) -> Place {

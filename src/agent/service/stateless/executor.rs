@@ -68,6 +68,10 @@ pub(super) async fn start(
         (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, cx.now());
     }
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, "started an instance");
+    if cx.shutting_down.load(std::sync::atomic::Ordering::Relaxed) {
+        // The node began to leave meanwhile, and could not stop what did not run yet.
+        return end(cx, id, launch.stop_grace.min(LONGEST_GRACE)).await;
+    }
     Ok(())
 }
 
