@@ -51,6 +51,7 @@ impl Check {
 pub(crate) fn on_start(container: &Container) {
     let mut history = history();
     history.releases.entry(container.release).or_insert(now());
+    history.starts.push((now(), container.service));
     let launch = &container.launch;
     if let Some(time) = launch.environment.get("FLOCKER_SCHEDULED_AT")
         && !history.scheduled_runs.insert((launch.service, launch.epoch.generation, time.clone()))

@@ -26,7 +26,7 @@ type Inject = fn(&'static Machine) -> Box<dyn FnOnce()>;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Fault {
-    name: &'static str,
+    pub(crate) name: &'static str,
     effects: &'static [Effect],
     inject: Inject,
 }
@@ -160,14 +160,14 @@ impl Fault {
 /// Injects one fault after another until the given time.
 pub(crate) async fn run(enabled: &[Fault], until: Duration) {
     loop {
-        sleep(seconds(1.0..15.0).min(until.saturating_sub(now()))).await;
+        sleep(seconds(1.0..12.0).min(until.saturating_sub(now()))).await;
         if now() >= until {
             return;
         }
         let healthy =
             machines().into_iter().filter(|machine| !locked(&AFFECTED).contains(&machine.index));
         if let Some(machine) = try_pick(healthy) {
-            pick(enabled).during(machine, sleep(seconds(1.0..30.0))).await;
+            pick(enabled).during(machine, sleep(seconds(1.5..25.0))).await;
         }
     }
 }

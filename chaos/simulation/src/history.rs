@@ -110,6 +110,7 @@ pub(crate) struct History {
     lines: Vec<(Duration, &'static str, String)>,
     pub(crate) actions: Vec<Action>,
     pub(crate) writes: Vec<Write>,
+    pub(crate) starts: Vec<(Duration, Service)>,
     pub(crate) losses: Vec<Loss>,
     /// When each release first ran.
     pub(crate) releases: BTreeMap<u32, Duration>,

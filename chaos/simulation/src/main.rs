@@ -35,6 +35,9 @@ struct Arguments {
     /// Print the whole history, and the agents' logs with this filter, such as `info`.
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
+    /// Enable only these operations and faults, by their names in the table of --coverage.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = scenario::plan::parse_name)]
+    only: Vec<String>,
     /// Run each seed twice, and compare the traces.
     #[arg(long)]
     twice: bool,

@@ -125,15 +125,16 @@ pub(crate) async fn run(
     loop {
         // Operators often act at the same moment, as two pipelines for one commit do.
         let next_round = Duration::from_secs((now().as_secs() + 1).next_multiple_of(4)) - now();
-        sleep(if chance(0.4) { next_round } else { seconds(0.2..6.0) }).await;
-        if now() >= until {
+        let pause = if chance(0.4) { next_round } else { seconds(0.2..6.0) };
+        if now() + pause >= until {
             return;
         }
+        sleep(pause).await;
         let operation = pick(enabled);
         let Some(mut command) = operation.command(&Target::choose(pick(projects))).await else {
             continue;
         };
-        command.patience = command.patience.min((until + PATIENCE / 3).saturating_sub(now()));
+        command.patience = command.patience.min((until + PATIENCE / 5).saturating_sub(now()));
         if chance(0.06) {
             command.patience = seconds(0.005..3.0);
         }

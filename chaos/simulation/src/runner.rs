@@ -61,7 +61,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
         sched_setaffinity(None, &only).expect("the core is allowed");
         while let Some(seed) = next() {
             let report = run_and_compare(seed, arguments);
-            locked(&totals).add(seed, report, arguments.strict);
+            locked(&totals).add(seed, report, arguments);
         }
     };
     let allowed = sched_getaffinity(None)?;
@@ -120,9 +120,11 @@ fn run_seed(seed: u64, arguments: &Arguments) -> Result<Report> {
     let output = Command::new(std::env::current_exe()?)
         .args(["--child", "--seed", &seed.to_string()])
         .args(arguments.log.iter().flat_map(|filter| ["--log", filter]))
+        .args(arguments.only.iter().flat_map(|name| ["--only", name]))
         .current_dir(&directory)
         .env_clear()
         .envs(["HOME", "PATH", "TMPDIR"].map(|name| (name, &directory)))
+        .env("GLIBC_TUNABLES", "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=1000:glibc.malloc.top_pad=0x1000000")
         .output()?;
     print!("{}", String::from_utf8_lossy(&output.stdout));
     let report = fs::read(directory.join(REPORT_FILE));
@@ -133,7 +135,7 @@ fn run_seed(seed: u64, arguments: &Arguments) -> Result<Report> {
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, report: Result<Report>, is_strict: bool) {
+    fn add(&mut self, seed: u64, report: Result<Report>, arguments: &Arguments) {
         let mut failure = report.as_ref().err().map(ToString::to_string);
         let report = report.unwrap_or_default();
         self.seconds += report.seconds;
@@ -145,7 +147,7 @@ impl Totals {
             sum.beside_fault += own.beside_fault;
         }
         for Violation { check, text, history } in report.violations {
-            if !is_strict && Check::DEFERRED.contains(&check) {
+            if !arguments.strict && Check::DEFERRED.contains(&check) {
                 self.tolerated.entry(check).or_default().push(seed);
             } else {
                 failure.get_or_insert(format!("{check:?}: {text}\n{}", history.join("\n")));
@@ -153,8 +155,10 @@ impl Totals {
         }
         match failure {
             Some(failure) => {
+                let only: String =
+                    arguments.only.iter().flat_map(|name| [" --only '", name, "'"]).collect();
                 println!(
-                    "seed {seed} FAILED {failure}\n  replay: scripts/simulate --seed {seed} --log info\n"
+                    "seed {seed} FAILED {failure}\n  replay: scripts/simulate --seed {seed}{only} --log info\n"
                 );
                 self.failed += 1;
             }

@@ -1,68 +1,38 @@
 //! One seed: a cluster is set up, suffers operators and faults, and has to recover.
-//!
-//! Each seed enables only some operations and faults, so that those meet often (swarm testing).
 
 use std::time::Duration;
 
+use flocker::api::Liveness;
 use flocker_simulator::now;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
+pub(crate) mod plan;
 mod repair;
 
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{Check, data};
 use crate::cluster::{self, within};
-use crate::faults::{self, Fault, ISOLATION, POWER_LOSS};
+use crate::faults::{self, ISOLATION, POWER_LOSS};
 use crate::history::history;
-use crate::operations::catalog::{DISRUPTIVE, EMERGENCY, Operation, QUIET};
 use crate::operations::{self, Command};
-use crate::projects::{Release, SHOP, STORE};
-use crate::random::{self, chance, pick, seconds};
+use crate::projects::Release;
+use crate::random::{chance, pick, seconds};
+use plan::Plan;
 
-const SETTLE_LIMIT: Duration = Duration::from_secs(90);
+const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
-struct Plan {
-    nodes: usize,
-    projects: &'static [&'static str],
-    operators: usize,
-    operations: Vec<&'static Operation>,
-    /// How many faults there can be at once.
-    fault_lanes: usize,
-    faults: Vec<Fault>,
-    /// Whether a long outage makes an operator use the commands for emergencies.
-    has_outage: bool,
-    length: Duration,
-}
-
-impl Plan {
-    fn choose() -> Self {
-        let has_outage = chance(0.15);
-        let mut operations: Vec<_> = (0..random::within(2..8)).map(|_| pick(DISRUPTIVE)).collect();
-        // Neighbours in this list belong together, as `add` and `rm` do.
-        operations.extend(QUIET.iter().cycle().skip(random::within(0..QUIET.len())).take(4));
-        Self {
-            nodes: pick([3, 3, 3, 4]),
-            projects: pick([&[SHOP][..], &[SHOP], &[STORE], &[STORE], &[SHOP, STORE]]),
-            operators: if has_outage { 1 } else { pick([1, 2, 3, 3]) },
-            operations,
-            fault_lanes: if has_outage { 0 } else { pick([0, 1, 1, 2]) },
-            faults: (0..random::within(1..4)).map(|_| pick(faults::ALL)).collect(),
-            has_outage,
-            length: if has_outage { seconds(40.0..100.0) } else { seconds(25.0..70.0) },
-        }
-    }
-}
-
-pub(crate) async fn run() {
-    let plan = Plan::choose();
+pub(crate) async fn run(seed: u64, only: &[String]) {
+    let plan = Plan::choose(seed, only);
     tokio::spawn(cluster::run());
     if let Err(why) = set_up(&plan).await {
         return history().violate(Check::Converges, "", format!("at the start, {why}"));
     }
+    sleep(cluster::TICK).await;
+    let began = now();
     disturb(&plan).await;
     history().note("", "all faults have ended");
-    let recovered = recover(&plan).await;
+    let recovered = recover(&plan, began).await;
     data::verify(&[]);
     if let Err(why) = recovered {
         let status = settled::status(cluster::first()).await;
@@ -83,7 +53,14 @@ pub(crate) async fn run() {
 async fn add_node() -> Result<(), String> {
     let machine =
         operations::join(&Command::new(cluster::first(), "", "token create --quiet").run().await?);
-    within(SETTLE_LIMIT, async || settled::status(machine).await.map(drop)).await
+    within(SETTLE_LIMIT, async || {
+        let nodes = settled::status(cluster::first()).await?.nodes;
+        let is_live = nodes
+            .iter()
+            .any(|node| node.name.as_str() == machine.name && node.liveness == Liveness::Live);
+        is_live.then_some(()).ok_or(format!("{} has not joined", machine.name))
+    })
+    .await
 }
 
 async fn set_up(plan: &Plan) -> Result<(), String> {
@@ -109,12 +86,12 @@ async fn set_up(plan: &Plan) -> Result<(), String> {
 async fn disturb(plan: &Plan) {
     let until = now() + plan.length;
     let outage = async {
-        if plan.has_outage {
-            let machine = if chance(0.5) { cluster::first() } else { pick(cluster::machines()) };
+        if !plan.emergency.is_empty() {
+            let machine =
+                if chance(0.35) { cluster::first() } else { pick(&cluster::machines()[1..]) };
             let fault = if machine.index == 0 { ISOLATION } else { pick([ISOLATION, POWER_LOSS]) };
-            let enabled = [pick(EMERGENCY), pick(EMERGENCY), pick(EMERGENCY)];
-            sleep(seconds(2.0..10.0)).await;
-            fault.during(machine, operations::run(&enabled, plan.projects, until)).await;
+            sleep(seconds(1.0..8.0)).await;
+            fault.during(machine, operations::run(&plan.emergency, plan.projects, until)).await;
         }
     };
     tokio::join!(
@@ -128,12 +105,12 @@ async fn disturb(plan: &Plan) {
     );
 }
 
-async fn recover(plan: &Plan) -> Result<(), String> {
+async fn recover(plan: &Plan, began: Duration) -> Result<(), String> {
     // A broken release or a lost member can keep it from becoming quiet.
     if within(SETTLE_LIMIT / 4, is_quiet).await.is_ok() {
         plan.projects.iter().copied().for_each(settled::one_release);
     }
-    within(SETTLE_LIMIT, async || repair::run(plan.projects).await).await?;
+    within(SETTLE_LIMIT, async || repair::run(plan.projects, began).await).await?;
     let status = within(SETTLE_LIMIT, async || {
         if let Some(problem) = repair::follow_advice().await?.first() {
             return Err(format!("status says: {}", problem.entry.text));

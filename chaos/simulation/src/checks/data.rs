@@ -34,7 +34,11 @@ pub(crate) fn record(write: Write, own: Option<usize>) -> usize {
         );
         history.violate(Check::OneWriter, write.service.project, text);
     }
-    if (own.is_none() || own != write.previous)
+    if own.is_some() && own != write.previous {
+        let text = format!("the files of {} were replaced while it ran", write.service);
+        history.violate(Check::OneWriter, write.service.project, text);
+    }
+    if own.is_none()
         && let Some(last) = history.writes.iter().rposition(|other| other.service == write.service)
         && write.previous != Some(last)
     {
@@ -109,8 +113,10 @@ fn judge(history: &History, loss: Loss, members: &[usize]) -> Result<(), (Check,
             format!("lost its writes from {since:.1?} to {:.1?}", last.at),
         ));
     }
-    let is_removed =
-        !members.contains(&last.node) || history.has_cause(Effect::SetBack, project, last.at);
+    let is_removed = !members.contains(&last.node)
+        || [Effect::SetBack, Effect::Override]
+            .iter()
+            .any(|effect| history.has_cause(*effect, project, last.at));
     if !is_removed && !is_in_branch(last, loss.last) {
         return Err((
             Check::LostWritesKept,

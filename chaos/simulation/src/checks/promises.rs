@@ -26,6 +26,8 @@ pub(crate) enum Promise {
     /// Nothing serves on this node.
     Drained(usize),
     Imported(Service),
+    /// It restarts, and not before its data is back.
+    Restored(Service),
     /// A one-off container runs.
     Ran,
 }
@@ -33,6 +35,7 @@ pub(crate) enum Promise {
 pub(crate) struct Watch {
     number: usize,
     action: Action,
+    promise: Option<Promise>,
     /// Until it has been seen to hold.
     pending: Option<Promise>,
     before: Vec<Container>,
@@ -41,7 +44,7 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn new(number: usize, promise: Option<Promise>) -> Self {
         let action = history().actions[number].clone();
-        Self { number, action, pending: promise, before: cluster::containers() }
+        Self { number, action, promise, pending: promise, before: cluster::containers() }
     }
 
     pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
@@ -70,7 +73,9 @@ impl Watch {
                 has_ended && all.iter().all(|own| own.is_job() || own.release == release)
             }
             Promise::Stopped(service) => all.iter().all(|own| own.service != service),
-            Promise::Restarted(service) => each(service, &|own| own.started >= self.action.began),
+            Promise::Restarted(service) | Promise::Restored(service) => {
+                each(service, &|own| own.started >= self.action.began)
+            }
             Promise::On(service, node) => each(service, &|own| own.node == node),
             Promise::Drained(node) => all.iter().all(|own| own.node != node || !own.serves()),
             Promise::Imported(service) => {
@@ -85,6 +90,9 @@ impl Watch {
     /// The command has succeeded.
     pub(crate) async fn verify(mut self) {
         let ended = now();
+        if let Some(Promise::Restored(service)) = self.promise {
+            self.verify_single_start(service);
+        }
         while self.pending.is_some() && now() < ended + STOPPING {
             self.look(true);
             sleep(TICK).await;
@@ -115,6 +123,29 @@ impl Watch {
             project,
             format!("#{} '{text}' succeeded, but {promise:?} was never true", self.number),
         );
+    }
+
+    fn verify_single_start(&self, service: Service) {
+        let began = self.action.began;
+        let mut history = history();
+        let starts =
+            history.starts.iter().filter(|(at, own)| *at >= began && *own == service).count();
+        let is_alone = history
+            .beside(&history.actions[self.number])
+            .all(|other| other.outcome == Outcome::Refused);
+        let previous =
+            history.actions[..self.number].iter().rfind(|other| other.outcome != Outcome::Refused);
+        if starts > 1
+            && is_alone
+            && previous.is_some_and(|other| {
+                other.name == "down"
+                    && other.project == service.project
+                    && other.outcome == Outcome::Done
+            })
+        {
+            let text = format!("{service} ran before #{} had restored its data", self.number);
+            history.violate(Check::SuccessHappened, service.project, text);
+        }
     }
 
     /// The command was refused. If nothing else has happened, all containers still serve.

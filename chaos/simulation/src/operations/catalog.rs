@@ -15,17 +15,19 @@ use crate::projects::{COPY, Release, SHOP, STORE, Service, servers};
 use crate::random::{chance, pick, try_pick, within};
 
 pub(crate) const ADD_NODE: &str = "add node";
-const MAX_MACHINES: usize = 5;
+const MAX_MACHINES: usize = 4;
 
 pub(crate) struct Operation {
     pub(crate) name: &'static str,
     pub(super) template: &'static str,
+    /// The operations and faults that give it something to do.
+    pub(crate) prerequisites: &'static [&'static str],
     effects: &'static [Effect],
     promise: fn(&Target) -> Option<Promise>,
 }
 
 const fn operation(name: &'static str, template: &'static str) -> Operation {
-    Operation { name, template, effects: &[], promise: |_| None }
+    Operation { name, template, prerequisites: &[], effects: &[], promise: |_| None }
 }
 
 /// These stop, start or move containers.
@@ -36,32 +38,31 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("broken release", "deploy --wait"),
     operation("storage change", "deploy --wait"),
     operation("project clone", "deploy --clone-from shop"),
-    operation("down", "-p down").may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
-    operation("down with volumes", "-p down --volumes --yes").may(&[Stop, Redefine, SetBack]),
+    operation("down", "-p down").after(&["deploy"]).may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("down with volumes", "-p down --volumes --yes").after(&["deploy"]).may(&[Stop, Redefine, SetBack]),
     operation("stop", "-p stop").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
-    operation("start", "-p start"),
+    operation("start", "-p start").after(&["stop"]),
     operation("restart", "-p restart").promises(|it| Some(Promise::Restarted(it.service))),
     operation("run", "-p run --rm -T --no-deps WRITER job task").promises(|_| Some(Promise::Ran)),
     operation("service stop", "-p service stop SERVICE").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
-    operation("service start", "-p service start SERVICE"),
+    operation("service start", "-p service start SERVICE").after(&["service stop"]),
     operation("service restart", "-p service restart SERVICE").promises(|it| Some(Promise::Restarted(it.service))),
-    operation("service rm", "-p service rm SERVICE --yes").may(&[Stop, Redefine]),
+    operation("service rm", "-p service rm SERVICE --yes").after(&["deploy"]).may(&[Stop, Redefine]),
     operation("scale", "-p service scale WEB COUNT"),
-    operation("rollback", "-p rollback SERVICE --yes").may(&[Redefine]),
-    operation("rollback with data", "-p rollback WRITER --data --yes").may(&[Redefine, SetBack]),
+    operation("rollback", "-p rollback SERVICE --yes").after(&["deploy"]).may(&[Redefine]),
+    operation("rollback with data", "-p rollback WRITER --data --yes").after(&["deploy"]).may(&[Redefine, SetBack]),
     operation("move", "-p move WRITER --to NODE").promises(|it| Some(Promise::On(it.writer, it.node.index))),
     operation("forced move", "-p move WRITER --to NODE --force").may(&[Stop]),
     operation("rebalance", "rebalance"),
     operation("drain", "node drain NODE").promises(|it| Some(Promise::Drained(it.node.index))),
     operation("drain for removal", "node drain OTHER --for-removal"),
-    operation("undrain", "node undrain NODE"),
+    operation("undrain", "node undrain NODE").after(&["drain"]),
     operation(ADD_NODE, "token create --quiet"),
-    operation("node rm", "node rm OTHER --yes"),
-    operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").may(&[SetBack]),
+    operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").may(&[SetBack]).promises(|it| Some(Promise::Restarted(it.writer))),
     operation("import", "-p volume import VOLUME --from files --restart").may(&[SetBack]).promises(|it| Some(Promise::Imported(it.writer))),
-    operation("branch drop", "volume branch drop BRANCH --yes").may(&[SetBack]),
-    operation("volume restore", "-p backup restore VOLUME --replace").may(&[SetBack]),
-    operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]),
+    operation("branch drop", "volume branch drop BRANCH --yes").after(&["snapshot rollback"]).may(&[SetBack]),
+    operation("volume restore", "-p backup restore VOLUME --replace").may(&[SetBack]).promises(|it| Some(Promise::Restored(it.writer))),
+    operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::Restored(it.writer))),
 ];
 
 /// These are for nodes that are down.
@@ -70,6 +71,7 @@ pub(crate) const EMERGENCY: &[Operation] = &[
     operation("promote", "volume promote STRANDED --yes").may(&[SetBack]),
     operation("forced promote", "volume promote STRANDED --force --gone MASTER --yes").may(&[Override]),
     operation("replace", "-p service replace MEMBER REPLACEMENT --yes").may(&[SetBack]),
+    operation("node rm", "node rm DOWN --yes").after(&["drain for removal"]),
     operation("forced node rm", "node rm DOWN --force --yes").may(&[Override]),
     operation("recover", "recover --gone ALL_DOWN --with-members --yes").may(&[Override]),
 ];
@@ -84,12 +86,12 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("rebalance mode", "rebalance --mode off"),
     operation("snapshot", "-p snapshot create VOLUME"),
     operation("snapshot name", "-p snapshot name VOLUME SNAPSHOT NEW_NAME"),
-    operation("snapshot rm", "-p snapshot rm VOLUME SNAPSHOT --yes"),
+    operation("snapshot rm", "-p snapshot rm VOLUME SNAPSHOT --yes").after(&["snapshot"]),
     operation("file restore", "-p snapshot restore VOLUME SNAPSHOT WRITER --to NEW_NAME"),
     operation("volume create", "volume create spare"),
     operation("volume clone", "-p volume clone VOLUME spare"),
-    operation("volume rm", "volume rm spare --yes"),
-    operation("volume undelete", "volume undelete spare"),
+    operation("volume rm", "volume rm spare --yes").after(&["volume create"]),
+    operation("volume undelete", "volume undelete spare").after(&["volume clone", "volume rm"]),
     operation("volume set", "-p volume set VOLUME --replicas COUNT"),
     operation("volume resize", "-p volume resize VOLUME 2G"),
     operation("volume scrub", "-p volume scrub VOLUME"),
@@ -97,16 +99,16 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("backup", "-p backup create"),
     operation("backup enable", "backup enable /backups"),
     operation("backup disable", "backup disable"),
-    operation("backup set", "-p backup set VOLUME --every 1h"),
+    operation("backup set", "-p backup set VOLUME --off"),
     operation("backup prune", "-p backup prune"),
-    operation("backup rm", "-p backup rm VOLUME --yes"),
+    operation("backup rm", "-p backup rm VOLUME --yes").after(&["backup set"]),
     operation("route add", "-p route add http://shop.test WEB --replace"),
-    operation("route rm", "route rm http://shop.test"),
+    operation("route rm", "route rm http://shop.test").after(&["route add"]),
     operation("secret set", "secret set key --file files/imported"),
-    operation("secret rm", "secret rm key"),
+    operation("secret rm", "secret rm key").after(&["secret set"]),
     operation("token revoke", "token revoke TOKEN"),
     operation("api-token create", "api-token create ci"),
-    operation("api-token revoke", "api-token revoke ci"),
+    operation("api-token revoke", "api-token revoke ci").after(&["api-token create"]),
 ];
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Operation> {
@@ -199,6 +201,14 @@ impl Operation {
         Self { effects, ..self }
     }
 
+    const fn after(self, prerequisites: &'static [&'static str]) -> Self {
+        Self { prerequisites, ..self }
+    }
+
+    pub(crate) fn is_for_emergency(&self) -> bool {
+        EMERGENCY.iter().any(|other| other.name == self.name)
+    }
+
     const fn promises(self, promise: fn(&Target) -> Option<Promise>) -> Self {
         Self { promise, ..self }
     }
@@ -219,7 +229,7 @@ impl Operation {
         }
         let mut via = target.via;
         let mut outage = Outage::default();
-        if EMERGENCY.iter().any(|other| other.name == self.name) {
+        if self.is_for_emergency() {
             via = cluster::first();
             outage = Outage::of(&via.client().status().await.ok()?);
         }

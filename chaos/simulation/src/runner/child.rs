@@ -25,6 +25,7 @@ pub(crate) fn run(arguments: Arguments) -> ! {
         let format = tracing_subscriber::fmt().with_env_filter(filter).with_timer(prefix);
         format.with_ansi(false).with_target(false).with_writer(|| Terminal).init();
         history().is_printed = true;
+        println!("history of seed {}", arguments.seed);
     }
     std::panic::set_hook(Box::new(|panic| {
         let Some(mut history) = history::unless_locked() else {
@@ -35,10 +36,10 @@ pub(crate) fn run(arguments: Arguments) -> ! {
         finish(&history);
     }));
     flocker_simulator::enter_at_fixed_time(arguments.seed);
-    let simulate = || {
+    let simulate = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("it starts").block_on(async {
-            Box::pin(scenario::run()).await;
+            Box::pin(scenario::run(arguments.seed, &arguments.only)).await;
             finish(&history());
         });
     };

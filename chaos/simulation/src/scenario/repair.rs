@@ -5,13 +5,13 @@ use std::time::Duration;
 use flocker::api::{Availability, Liveness, Problem, ProblemKind};
 
 use crate::checks::settled::{members, problems, status};
-use crate::cluster::{self, query};
+use crate::cluster::{self, query, within};
 use crate::history::{Effect, history};
 use crate::operations::Command;
-use crate::projects::{COPY, Release, servers};
-use crate::random::pick;
+use crate::projects::{COPY, Release, SHOP, STORE, servers};
+use crate::random::{chance, pick};
 
-const PATIENCE: Duration = Duration::from_secs(75);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn command(
     project: &'static str,
@@ -24,7 +24,8 @@ async fn command(
     command.run().await
 }
 
-pub(super) async fn run(projects: &[&'static str]) -> Result<(), String> {
+/// `began` is when the bad day did.
+pub(super) async fn run(projects: &[&'static str], began: Duration) -> Result<(), String> {
     let status = status(cluster::first()).await?;
     for node in status.nodes.iter().filter(|node| node.liveness != Liveness::Removed) {
         if node.availability != Availability::Active {
@@ -43,19 +44,30 @@ pub(super) async fn run(projects: &[&'static str]) -> Result<(), String> {
         if history().has_cause(Effect::Stop, project, Duration::ZERO) {
             command(project, "start", &[]).await.ok();
         }
+        // A deployment takes long, and can hide what has not recovered by itself.
+        if !history().has_cause(Effect::Redefine, project, began)
+            && !history().has_cause(Effect::Override, "", began)
+            && chance(0.6)
+        {
+            within(PATIENCE, async || all_run(project, |_| true)).await?;
+            continue;
+        }
         let release = Release::next(project);
         let mut deploy = Command::deploy(pick(&members), &release, "--wait");
         deploy.patience = PATIENCE;
         deploy.run().await?;
-        let containers = cluster::containers();
-        let runs = |service| {
-            containers.iter().any(|own| own.service == service && own.release == release.number)
-        };
-        if let Some(service) = servers(project).find(|service| !runs(*service)) {
-            return Err(format!("{service} does not run release {}", release.number));
-        }
+        all_run(project, |number| number == release.number)?;
     }
     Ok(())
+}
+
+fn all_run(project: &'static str, is_wanted: impl Fn(u32) -> bool) -> Result<(), String> {
+    let containers = cluster::containers();
+    let runs =
+        |service| containers.iter().any(|own| own.service == service && is_wanted(own.release));
+    servers(project)
+        .find(|service| !runs(*service))
+        .map_or(Ok(()), |service| Err(format!("{service} does not run as deployed")))
 }
 
 /// Does what status advises for the problems that need a person. Returns the problems that it found.
@@ -66,9 +78,13 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
         let advice =
             problem.entry.command.as_deref().and_then(|line| line.strip_prefix("flocker "));
         let outcome = match (problem.kind, advice) {
-            (ProblemKind::FieldConflict, _) => settle_conflicts().await.map(|()| String::new()),
-            (ProblemKind::MemberMajority | ProblemKind::Misplaced, Some(line)) => {
-                command("", line, &[]).await
+            (
+                ProblemKind::FieldConflict | ProblemKind::MemberMajority | ProblemKind::Misplaced,
+                Some(line),
+            ) => command("", line, &[]).await,
+            (ProblemKind::NameConflict, Some(line)) => {
+                command("", &line.replace("NAME", &format!("other{}", rand::random::<u16>())), &[])
+                    .await
             }
             (ProblemKind::PendingEdit, Some(line)) if has_refused_edit().await => {
                 command("", line, &[]).await
@@ -76,9 +92,10 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
             (ProblemKind::RestoreIncomplete, Some(line)) => {
                 command("", line, &[Effect::Stop, Effect::Redefine, Effect::SetBack]).await
             }
-            (ProblemKind::NoMaster | ProblemKind::NoQuorum, Some(line)) if has_lost_nodes => {
+            (ProblemKind::NoMaster, Some(line)) if has_lost_nodes => {
                 command("", &format!("{line} --yes"), &[Effect::Override]).await
             }
+            (ProblemKind::NoMaster, None) if has_lost_nodes => replace_or_remove(problem).await,
             _ => continue,
         };
         // The history has the error, and the problem is found again.
@@ -87,17 +104,31 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
     Ok(problems)
 }
 
+/// For a volume whose master is gone for good. Without any replica, its project has to begin again.
+async fn replace_or_remove(problem: &Problem) -> Result<String, String> {
+    let volume = problem.subjects[0].volume.as_ref().ok_or("it names no volume")?.as_str();
+    if volume == "spare" {
+        return command("", "volume rm spare --yes", &[]).await;
+    }
+    let is_member = servers(STORE).any(|member| member.name == volume);
+    let line = if is_member {
+        format!("service replace {volume} --empty --yes")
+    } else {
+        "recover --yes".to_owned()
+    };
+    let replaced = command("", &line, &[Effect::Override]).await;
+    if replaced.is_ok() {
+        return replaced;
+    }
+    command(
+        if is_member { STORE } else { SHOP },
+        "down --volumes --yes",
+        &[Effect::Stop, Effect::SetBack],
+    )
+    .await
+}
+
 async fn has_refused_edit() -> bool {
     let pending = query(cluster::first(), "pending ls").await;
     pending["edits"].as_array().into_iter().flatten().any(|edit| edit["refused"].is_string())
-}
-
-async fn settle_conflicts() -> Result<(), String> {
-    let conflicts = query(cluster::first(), "conflict ls").await;
-    for conflict in conflicts["fields"].as_array().into_iter().flatten() {
-        let [record, field] =
-            ["record", "field"].map(|key| conflict[key].as_str().unwrap_or_default());
-        command("", &format!("conflict settle {record} {field} --to 1"), &[]).await?;
-    }
-    Ok(())
 }

@@ -1,0 +1,88 @@
+//! What a seed contains. Each enables only some operations and faults, so that those meet often (swarm testing).
+
+use std::time::Duration;
+
+use crate::faults::{self, Fault};
+use crate::operations::catalog::{self, DISRUPTIVE, EMERGENCY, Operation, QUIET};
+use crate::projects::{SHOP, STORE};
+use crate::random::{pick, seconds, within};
+
+/// One in so many seeds has a long outage.
+const OUTAGE_EVERY: u64 = 8;
+
+pub(super) struct Plan {
+    pub(super) nodes: usize,
+    pub(super) projects: &'static [&'static str],
+    pub(super) operators: usize,
+    pub(super) operations: Vec<&'static Operation>,
+    /// If there are any, a node is gone for long, and an operator uses these.
+    pub(super) emergency: Vec<&'static Operation>,
+    /// How many faults there can be at once.
+    pub(super) fault_lanes: usize,
+    pub(super) faults: Vec<Fault>,
+    pub(super) length: Duration,
+}
+
+pub(crate) fn parse_name(name: &str) -> Result<String, &'static str> {
+    let mut all = crate::operations::names().chain(faults::ALL.map(|fault| fault.name));
+    all.any(|known| known == name)
+        .then(|| name.to_owned())
+        .ok_or("there is no such operation or fault")
+}
+
+/// Consecutive seeds go through the whole list.
+fn in_turn<T>(list: &[T], seed: u64) -> &T {
+    &list[usize::try_from(seed % list.len() as u64).expect("it is an index")]
+}
+
+fn choose_names(seed: u64) -> Vec<&'static str> {
+    let mut names =
+        vec![in_turn(DISRUPTIVE, seed).name, in_turn(QUIET, seed).name, pick(QUIET).name];
+    names.extend((0..within(1..5)).map(|_| pick(DISRUPTIVE).name));
+    if seed.is_multiple_of(OUTAGE_EVERY) {
+        names.extend([in_turn(EMERGENCY, seed / OUTAGE_EVERY).name, pick(EMERGENCY).name]);
+    } else {
+        names.extend((0..within(0..5)).map(|_| pick(faults::ALL).name));
+    }
+    let chosen: Vec<_> =
+        catalog::all().filter(|operation| names.contains(&operation.name)).collect();
+    names.extend(chosen.iter().flat_map(|operation| operation.prerequisites));
+    names
+}
+
+impl Plan {
+    pub(super) fn choose(seed: u64, only: &[String]) -> Self {
+        let names = if only.is_empty() {
+            choose_names(seed)
+        } else {
+            only.iter().map(String::as_str).collect()
+        };
+        let enabled = catalog::all().filter(|operation| names.contains(&operation.name));
+        let (emergency, operations): (Vec<_>, Vec<_>) =
+            enabled.partition(|operation| operation.is_for_emergency());
+        let faults: Vec<_> =
+            faults::ALL.into_iter().filter(|fault| names.contains(&fault.name)).collect();
+        Self {
+            nodes: if names.contains(&"drain for removal") {
+                4
+            } else {
+                pick([3, 3, 3, 3, 3, 3, 3, 4])
+            },
+            projects: match within(0..10) {
+                0 => &[SHOP, STORE],
+                1..6 => &[SHOP],
+                _ => &[STORE],
+            },
+            operators: if operations.is_empty() { 0 } else { pick([1, 2, 3, 3, 4]) },
+            fault_lanes: if faults.is_empty() || !emergency.is_empty() {
+                0
+            } else {
+                pick([1, 1, 2])
+            },
+            length: if emergency.is_empty() { seconds(15.0..45.0) } else { seconds(20.0..80.0) },
+            operations,
+            emergency,
+            faults,
+        }
+    }
+}
