@@ -87,8 +87,11 @@ async fn disturb(plan: &Plan) {
     let until = now() + plan.length;
     let outage = async {
         if !plan.emergency.is_empty() {
-            let machine =
-                if chance(0.35) { cluster::first() } else { pick(&cluster::machines()[1..]) };
+            let machine = if chance(0.35) {
+                cluster::first()
+            } else {
+                pick(cluster::machines().split_off(1))
+            };
             let fault = if machine.index == 0 { ISOLATION } else { pick([ISOLATION, POWER_LOSS]) };
             sleep(seconds(1.0..8.0)).await;
             fault.during(machine, operations::run(&plan.emergency, plan.projects, until)).await;
