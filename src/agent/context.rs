@@ -359,6 +359,18 @@ impl Context {
         self.wake.for_volume(volume);
     }
 
+    /// Waits until the map has other nodes, and then a moment until it equals that of a peer.
+    pub(crate) async fn until_synchronised(&self) {
+        self.map.watch().wait_for(|view| view.nodes().count() > 1).await.map(drop).ok();
+        let is_equal = |view: &Arc<View>| {
+            let root = Some(self.map_view().root());
+            view.nodes.iter().any(|(store, peer)| *store != self.me && peer.map_root == root)
+        };
+        let mut members = self.members.clone();
+        let equal = async { members.wait_for(is_equal).await.map(drop) };
+        let _in_time = tokio::time::timeout(MAP_SYNC_TIMEOUT, equal).await;
+    }
+
     /// Waits a moment for this node's map to say what someone is about to be told of another node's
     /// doing: their next command may come here.
     pub(crate) async fn until_map(&self, holds: impl Fn(&MapView) -> bool) {

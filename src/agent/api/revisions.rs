@@ -21,6 +21,7 @@ use crate::agent::context::error::of_map;
 use crate::agent::context::lookup::{find_service, require_member};
 use crate::agent::deploy::project::unit;
 use crate::agent::finding::{Finding, Kind};
+use crate::agent::model::Decode as _;
 use crate::agent::service::gate;
 use crate::agent::service::updates::{all_failures, failure};
 use crate::agent::state::{groups, lifecycle, saved_secrets, updates};
@@ -224,6 +225,11 @@ pub(super) async fn rollback(
     text.extend(
         secrets.iter().map(|secret| format!("; secret {} has its earlier value", secret.name)),
     );
+    if revision.spec.options().policy() != service.options().policy()
+        || revision.spec.stop_grace != service.stop_grace
+    {
+        text.push_str("; its policy is also that of this revision");
+    }
     let (instances, stopped) = (service.instances, service.stopped);
     let wanted = ServiceSpec { name: name.clone(), instances, stopped, ..revision.spec };
     let mut record = lifecycle::without_waiting(&wanted);

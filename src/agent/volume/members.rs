@@ -31,7 +31,10 @@ fn permit_or_restart(
     volume: VolumeId,
     disrupts: impl Fn(ServiceId) -> bool,
 ) -> Result<Permit, Obstacle> {
-    gate::permit(cx, Intent::ChangeVolume, volume, disrupts).inspect_err(|_| {
+    // A member that awaits a dependency takes no turn, and may be waiting for this very start.
+    let active = cx.active_with(volume);
+    let needs_turn = |id| disrupts(id) && active.iter().any(|service| service.id == id);
+    gate::permit(cx, Intent::ChangeVolume, volume, needs_turn).inspect_err(|_| {
         if let Some(member) = ensembles::member_with(&cx.map_view(), volume) {
             cx.readiness.restart(member.id);
         }
@@ -105,9 +108,7 @@ async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(
         Seed::Missing => bundles::have(cx, &seeded.bundle).await?,
         Seed::Outdated if all_agree && bundles::have(cx, &seeded.bundle).await.is_ok() => {
             let is_user = |id| users.iter().any(|user| user.id == id);
-            let Ok(permit) = permit_or_restart(cx, volume.id, is_user) else {
-                return Ok(());
-            };
+            let permit = permit_or_restart(cx, volume.id, is_user)?;
             for user in users.iter().rev() {
                 services::stop(cx, user.id, &permit).await?;
             }

@@ -153,6 +153,7 @@ async fn start_as(
         return Ok(());
     }
     until_off_other_volumes(cx, service, volume).await;
+    refuse_duplicate(cx, service, volume).await?;
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
     let folder =
@@ -255,4 +256,25 @@ pub(super) fn quiesce(
     };
     all.push(unlisted(cx, volume, services));
     Arc::new(Writers { gate: Arc::clone(&cx.layout_gate), map: cx.map.clone(), volume, all })
+}
+
+/// Two nodes can create the same service at once, and two copies of a database must not share its files.
+async fn refuse_duplicate(
+    cx: &Context,
+    service: &ServiceSpec,
+    volume: VolumeId,
+) -> Result<(), StepError> {
+    let running = cx.engine.instances().await;
+    let view = cx.map_view();
+    let given_name = |id| view.service(&id).map(|listed| listed.written().name);
+    let mut others =
+        running.iter().filter(|other| other.volume == volume && other.service != service.id);
+    match given_name(service.id) {
+        Some(name) if others.any(|other| given_name(other.service).as_ref() == Some(&name)) => {
+            Err(StepError::Unfit(format!(
+                "another service named {name} runs on its volume: remove one of the two"
+            )))
+        }
+        _ => Ok(()),
+    }
 }

@@ -67,6 +67,9 @@ impl Agent {
         if let Some((address, listener)) = http {
             self.spawn_ingress(address, Arc::new(listener), options.https_port);
         }
+        if options.join.is_some() && cx.map_view().nodes().count() == 1 {
+            self.hold_edits_until_synchronised(&operations);
+        }
         self.spawn_api(socket, tls, Arc::new(operations));
         telemetry::spawn(supervisor, cx, options.metrics, api::mesh_status);
         if let Some(pool) = self.pool.clone().filter(|_| !options.witness) {
@@ -80,6 +83,19 @@ impl Agent {
         service::spawn(supervisor, cx);
         volume::one_off::spawn(supervisor, cx);
         snapshot::endpoint::spawn(supervisor, cx);
+    }
+
+    /// With its empty map, a node that has just joined would deploy an existing project again, on new volumes.
+    fn hold_edits_until_synchronised(&self, operations: &AgentOperations) {
+        let held =
+            Arc::new(Mutex::new(Arc::clone(&operations.project_edits).try_lock_owned().ok()));
+        self.spawn("first synchronisation", move |cx, stop| async move {
+            if stop.run_until_cancelled(cx.until_synchronised()).await.is_some() {
+                locked(&held).take();
+            }
+            stop.cancelled().await;
+            Ok(())
+        });
     }
 
     /// The tasks that the controllers and the peers rely on.

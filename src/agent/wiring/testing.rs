@@ -27,6 +27,7 @@ use tokio::task::JoinSet;
 
 mod containers;
 mod members;
+mod tests;
 
 use super::tasks::Resources;
 use crate::agent::api::AgentOperations;

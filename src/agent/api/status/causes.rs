@@ -103,7 +103,13 @@ fn plural(same: &[&Finding]) -> Option<String> {
     names.extend((same.len() > MAX_NAMED).then(|| format!(" and {} more", same.len() - MAX_NAMED)));
     Some(match first.plural.as_ref()? {
         Plural::Effect(predicate) => format!("volumes {names} {predicate}"),
-        Plural::Cause(before, after) => format!("{before} {names}{after}"),
+        Plural::Cause(before, _) => {
+            let reason = same.iter().find_map(|one| match &one.plural {
+                Some(Plural::Cause(_, after)) if !after.is_empty() => Some(after.as_str()),
+                _ => None,
+            });
+            format!("{before} {names}{}", reason.unwrap_or_default())
+        }
     })
 }
 

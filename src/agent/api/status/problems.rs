@@ -188,6 +188,7 @@ fn about_service(
     if service.volume.is_none() && reason.is_empty() && !has(ServiceState::Unhealthy) {
         causes.extend(sources.down(|node| !node.witness));
     }
+    causes.push(Kind::ServiceCrashing.of_service(name));
     Some(found.detail(&reason).caused_by(causes))
 }
 

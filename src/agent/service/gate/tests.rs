@@ -97,3 +97,21 @@ async fn a_service_that_makes_a_members_volume_a_group_waits_for_the_members_tur
     drop(turn);
     cluster.settle().await;
 }
+
+#[tokio::test]
+async fn a_member_and_the_job_that_regroups_its_volume_do_not_wait_for_each_other() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&members("v1")).await;
+    cluster.settle().await;
+    let file = members("v1")
+        .replace(
+            "a: {image",
+            "a: {depends_on: {tool: {condition: service_completed_successfully}}, image",
+        )
+        .replace("services: {", "services: {tool: {image: tool, volumes: ['a:/a', 'more:/more']}, ")
+        .replace("volumes: {", "volumes: {more: , ");
+    cluster.up(&file).await;
+    let (node, job) = cluster.running("tool").await;
+    node.engine.exit(job.service, 0);
+    assert!(cluster.running("a").await.1.started >= job.started);
+}

@@ -1,0 +1,66 @@
+//! Nodes that join or are removed, and records that two nodes write at once.
+
+use flocker_base::ServiceId;
+use flocker_gossip::map::{Edit, NodeChange};
+use flocker_gossip::model::Removal;
+
+use super::*;
+use crate::api::{DownRequest, Operations as _, ProblemKind};
+
+async fn has_problem(node: &TestNode, kind: ProblemKind) -> bool {
+    node.api.status_report().await.unwrap().problems.iter().any(|problem| problem.kind == kind)
+}
+
+fn remove(node: &TestNode, by: &TestNode) {
+    let removal = Removal { at: by.cx.clock.wall(), by: by.cx.me };
+    by.cx.map.edit([Edit::ChangeNode(node.cx.me, NodeChange::Remove(removal))]).unwrap();
+}
+
+#[tokio::test]
+async fn a_deployment_through_a_node_that_has_just_joined_keeps_the_volumes() {
+    let mut cluster = TestCluster::start(1).await;
+    cluster.deploy(DATABASE).await;
+    let clock = NodeClock::with_uptime(UPTIME);
+    Box::pin(cluster.add_node("test", Profile::Processes, simulated_address(60_000), clock)).await;
+    cluster.nodes.reverse();
+    cluster.deploy(DATABASE).await;
+    assert_eq!(cluster.nodes[0].cx.map_view().volumes().count(), 1);
+}
+
+#[tokio::test]
+async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node() {
+    let cluster = TestCluster::start(3).await;
+    cluster.deploy(&DATABASE.replace("{replicas: 1", "{replicas: 0")).await;
+    let master = cluster.master_of(cluster.nodes[0].volume("data").id).await;
+    let others: Vec<_> = cluster.nodes.iter().filter(|node| node.cx.me != master.cx.me).collect();
+    flocker_simulator::set_loss(others[0].ip, others[1].ip, 1.0);
+    others.iter().for_each(|other| remove(master, other));
+    flocker_simulator::set_loss(others[0].ip, others[1].ip, 0.0);
+    let node = others[0];
+    eventually("the removals meet", async || node.cx.map_view().conflicts().next().map(drop)).await;
+    assert!(!has_problem(node, ProblemKind::FieldConflict).await);
+
+    node.api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
+    assert!(node.cx.map_view().volume_named(&name("data")).is_none());
+    assert!(!has_problem(node, ProblemKind::NoMaster).await);
+}
+
+#[tokio::test]
+async fn a_service_that_was_created_twice_runs_once_on_its_volume() {
+    let cluster = TestCluster::start(2).await;
+    cluster.deploy(DATABASE).await;
+    let (master, _) = cluster.running("db").await;
+    let service = ServiceSpec { name: name("twice"), ..master.service("db") };
+    let set_loss =
+        |loss| flocker_simulator::set_loss(cluster.nodes[0].ip, cluster.nodes[1].ip, loss);
+    set_loss(1.0);
+    for (id, node) in (1..).zip(&cluster.nodes) {
+        let own = ServiceSpec { id: ServiceId::from_bytes([id; 16]), ..service.clone() };
+        node.cx.map.edit([Edit::PutService(own)]).unwrap();
+    }
+    set_loss(0.0);
+    cluster.converge().await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(has_problem(master, ProblemKind::NameConflict).await);
+    assert_eq!(master.engine.instances().await.len(), 2, "db, and one of the two");
+}
