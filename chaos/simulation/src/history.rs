@@ -202,6 +202,7 @@ impl History {
         project: &'static str,
         text: String,
     ) {
+        let check = check.attributed(self, project);
         if self.violations.iter().any(|earlier| earlier.check == check) {
             return;
         }

@@ -52,9 +52,20 @@ fn service_id(container: &Container) -> flocker_base::ServiceId {
 /// Fails with what is still under way or untrue, as any node sees it.
 pub(crate) async fn is_quiet() -> Result<Status, String> {
     let first = status(cluster::first()).await?;
-    is_true(&first)?;
-    for machine in &members(&first)[1..] {
-        is_true(&status(machine).await?).map_err(|why| format!("on {}: {why}", machine.name))?;
+    for machine in members(&first) {
+        let report = machine.client().status_report().await.map_err(|error| error.to_string())?;
+        is_true(&report.status).map_err(|why| format!("on {}: {why}", machine.name))?;
+        if report.problems.iter().any(|problem| problem.kind == ProblemKind::PendingEdit) {
+            let pending = cluster::query(machine, "pending ls").await;
+            if pending["edits"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|edit| edit["refused"].is_null())
+            {
+                return Err(format!("{} has a pending edit", machine.name));
+            }
+        }
     }
     Ok(first)
 }

@@ -11,8 +11,8 @@ use rand::Rng as _;
 use super::fail;
 use crate::scheduler::{Thread, Wait};
 
-/// The wall clock's value when a simulation begins: 2030-01-01.
-const FIRST_DAY: Duration = Duration::from_secs(1_893_456_000);
+/// The wall clock's value when a simulation begins: on 2030-01-01, soon before a schedule's next minute.
+const FIRST_DAY: Duration = Duration::from_secs(1_893_456_040);
 
 type Main = unsafe extern "C" fn(*mut c_void) -> *mut c_void;
 
