@@ -62,7 +62,7 @@ fn execute(call: &BackupCall<'_>, snapshots: &mut Vec<Snapshot>) -> io::Result<B
     let mut output = json!({});
     match call.command {
         "snapshots" => {
-            output = snapshots.iter().map(|snapshot| snapshot.description.clone()).collect()
+            output = snapshots.iter().map(|snapshot| snapshot.description.clone()).collect();
         }
         "dump" => {
             return Ok(named?.files[Path::new(&call.operands[1])]
