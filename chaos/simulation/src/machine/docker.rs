@@ -78,7 +78,8 @@ impl Images {
     fn pull(&mut self, name: &str) -> Option<()> {
         let exists = name == PUBLIC_IMAGE || name.ends_with(&hash("manifest"));
         exists.then(|| {
-            self.0.extend([name.to_owned(), public_digest()].map(|name| (name, hash(PUBLIC_IMAGE))));
+            self.0
+                .extend([name.to_owned(), public_digest()].map(|name| (name, hash(PUBLIC_IMAGE))));
         })
     }
 }
