@@ -184,7 +184,7 @@ impl Engine for SimulatedEngine {
     }
 
     async fn until_still(&self, _: ServiceId) {
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     }
 
     fn is_still(&self, service: ServiceId) -> bool {
