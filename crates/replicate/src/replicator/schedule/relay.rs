@@ -84,13 +84,16 @@ impl Schedule {
         let Some(newest) = master.newest.as_ref().map(|info| (info.guid, info.bytes)) else {
             return;
         };
+        let head = master.newest.as_ref().map(|info| info.head);
         let stores: Vec<StoreId> = master.targets.keys().copied().collect();
         for store in stores {
             let next = master.next(now, store);
             let Some(target) = master.targets.get_mut(&store) else { continue };
             let rests = target.retry_at.is_none() || target.way.held.is_some();
             let free = !target.waits && target.sending.is_none() && rests;
-            if !target.lacks(newest.0) || !free || self.outbox.runs(volume, store) {
+            // A stream carries the backend's newest snapshot, of which this schedule may not have been told yet.
+            let is_ahead = target.progress.acked > head && !target.doubted;
+            if !target.lacks(newest.0) || is_ahead || !free || self.outbox.runs(volume, store) {
                 continue;
             }
             match next {

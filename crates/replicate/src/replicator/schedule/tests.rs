@@ -672,3 +672,12 @@ fn a_query_that_hangs_makes_the_volumes_behind_it_late() {
     core.step(at(10_000), EVEN, Event::Tick);
     assert!(core.progress(V).expect("known").late_since.is_some());
 }
+
+#[test]
+fn a_target_that_got_a_newer_snapshot_than_expected_is_not_sent_to_again() {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[A]));
+    assert_eq!(core.step(at(1), EVEN, taken(1)), [Command::Send(V, A)]);
+    assert!(core.step(at(2), EVEN, sent(A, 2)).is_empty());
+    assert_eq!(core.step(at(3), EVEN, Event::Noticed(V, Some(snapshot(3)))), [Command::Send(V, A)]);
+}
