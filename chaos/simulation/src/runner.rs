@@ -174,7 +174,8 @@ impl Totals {
             let Coverage { begun, succeeded, beside_operation, beside_fault } =
                 self.coverage.get(name).copied().unwrap_or_default();
             let overlaps = name == faults::PROBE || (beside_operation > 0 && beside_fault > 0);
-            let mark = if succeeded > 0 && overlaps { "" } else { "  NOT COVERED" };
+            let has_worked = succeeded > 0 || name == operations::catalog::BROKEN_RELEASE;
+            let mark = if has_worked && overlaps { "" } else { "  NOT COVERED" };
             is_complete &= mark.is_empty();
             println!(
                 "{name:24} {begun:5} {succeeded:10} {beside_operation:20} {beside_fault:15}{mark}"

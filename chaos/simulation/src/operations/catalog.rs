@@ -3,7 +3,7 @@
 //! In a template, a word in capitals stands for a random choice: see [`Target::word`]. One that begins with `-p`
 //! concerns a project.
 
-use flocker::api::{Liveness, Status};
+use flocker::api::{Liveness, Status, VolumeState};
 use serde_json::Value;
 
 use super::Command;
@@ -15,6 +15,8 @@ use crate::projects::{COPY, Release, SHOP, STORE, Service, servers};
 use crate::random::{chance, pick, try_pick, within};
 
 pub(crate) const ADD_NODE: &str = "add node";
+/// The one operation that must not succeed.
+pub(crate) const BROKEN_RELEASE: &str = "broken release";
 const MAX_MACHINES: usize = 4;
 
 pub(crate) struct Operation {
@@ -35,7 +37,7 @@ const fn operation(name: &'static str, template: &'static str) -> Operation {
 pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("deploy", "deploy"),
     operation("deploy and wait", "deploy --wait"),
-    operation("broken release", "deploy --wait"),
+    operation(BROKEN_RELEASE, "deploy --wait"),
     operation("storage change", "deploy --wait"),
     operation("project clone", "deploy --clone-from shop"),
     operation("down", "-p down").after(&["deploy"]).may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
@@ -69,7 +71,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
 #[rustfmt::skip]
 pub(crate) const EMERGENCY: &[Operation] = &[
     operation("promote", "volume promote STRANDED --yes").may(&[SetBack]),
-    operation("forced promote", "volume promote STRANDED --force --gone MASTER --yes").may(&[Override]),
+    operation("forced promote", "volume promote STRANDED --force --gone DOWN --yes").may(&[Override]),
     operation("replace", "-p service replace MEMBER REPLACEMENT --yes").may(&[SetBack]),
     operation("node rm", "node rm DOWN --yes").after(&["drain for removal"]),
     operation("forced node rm", "node rm DOWN --force --yes").may(&[Override]),
@@ -168,8 +170,7 @@ impl Target {
             "MEMBER" => (project == STORE && !outage.down.is_empty())
                 .then_some(self.writer.name)?
                 .to_owned(),
-            "STRANDED" => outage.stranded.clone()?.0,
-            "MASTER" => outage.stranded.clone()?.1,
+            "STRANDED" => try_pick(&outage.stranded)?.clone(),
             "DOWN" => try_pick(&outage.down)?.clone(),
             "ALL_DOWN" => Some(outage.down.join(",")).filter(|all| !all.is_empty())?,
             other => other.to_owned(),
@@ -181,18 +182,16 @@ impl Target {
 #[derive(Default)]
 struct Outage {
     down: Vec<String>,
-    /// A volume whose master is one of them, and that master.
-    stranded: Option<(String, String)>,
+    /// The volumes without a working master.
+    stranded: Vec<String>,
 }
 
 impl Outage {
     fn of(status: &Status) -> Self {
         let suspected = status.nodes.iter().filter(|node| node.liveness == Liveness::Suspected);
         let down: Vec<_> = suspected.map(|node| node.name.to_string()).collect();
-        let masters = status.volumes.iter().filter_map(|volume| {
-            Some((volume.name.to_string(), volume.master.as_ref()?.to_string()))
-        });
-        Self { stranded: try_pick(masters.filter(|(_, master)| down.contains(master))), down }
+        let stranded = status.volumes.iter().filter(|volume| volume.state != VolumeState::Active);
+        Self { stranded: stranded.map(|volume| volume.name.to_string()).collect(), down }
     }
 }
 
@@ -250,7 +249,7 @@ impl Operation {
     fn release(&self, target: &Target) -> Release {
         let release = Release::next(target.service.project);
         match self.name {
-            "broken release" => Release { is_broken: true, ..release },
+            BROKEN_RELEASE => Release { is_broken: true, ..release },
             "storage change" => {
                 Release { storage: Some(if chance(0.6) { "dir" } else { "pool" }), ..release }
             }
