@@ -3,13 +3,13 @@
 //!
 //! | To follow | Start in |
 //! |---|---|
-//! | a deployment | `api`, then `deploy` |
+//! | a deployment | `operations/deployment`, then `deploy` |
 //! | a planned move | `migration/start`, then `migration` |
 //! | a drain, or rebalancing | `api/drain`, `migration/relocate`, `migration/relief` |
 //! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
 //! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
 //! | a connection between containers | `network`, then `network/connections` |
-//! | a backup, or a restore | `backup`, `api/transfer/backups`, `deploy/restore` |
+//! | a backup, or a restore | `backup`, `operations/transfer/backups`, `deploy/restore` |
 //! | a stateless service | `service/stateless` |
 //! | a database that replicates itself | `deploy/project/ensembles`, then `service/turns` |
 //! | a volume group | `deploy/project/groups`, then `volume/group` |
@@ -21,6 +21,8 @@
 //! wiring
 //! peer plugin
 //! api
+//! operations
+//! diagnosis
 //! maintenance
 //! snapshot
 //! migration backup
@@ -57,6 +59,7 @@ mod catalog;
 pub mod config;
 mod context;
 pub mod deploy;
+mod diagnosis;
 mod finding;
 mod ingress;
 mod maintenance;
@@ -64,6 +67,7 @@ mod migration;
 mod model;
 mod network;
 mod node;
+mod operations;
 mod peer;
 mod placement;
 mod plugin;
@@ -107,7 +111,7 @@ use wiring::build_context;
 use wiring::tasks::Resources;
 
 // The paths under which these modules were first released.
-pub use api::status;
+pub use diagnosis::status;
 pub use node::map_repair as repair;
 pub use placement::{allocate, repair as mending, voters as voting};
 pub use state::quiesce as stillness;
@@ -215,8 +219,6 @@ fn operations(
         cx: Arc::clone(cx),
         authority: (authority.fingerprint(), authority.is_outside()),
         tokens: TokenContext { own_address, redemptions, blocked: plane.standing.blocked.clone() },
-        project_edits: Arc::default(),
-        fetches: Arc::default(),
     }
 }
 

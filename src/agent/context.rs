@@ -119,6 +119,9 @@ pub(crate) struct Context {
     pub(crate) snapshot_mounts: SnapshotMounts,
     /// What is done here with snapshots.
     pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
+    /// Held while project records are read and rewritten, so that two projects never get one name here.
+    pub(crate) project_edits: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) fetches: Arc<crate::agent::state::fetches::Fetches>,
     /// The directory that records the Compose projects which are stopped for a takeover.
     pub(crate) takeover_journals: std::path::PathBuf,
     pub(crate) backups: BackupState,

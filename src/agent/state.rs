@@ -10,6 +10,7 @@ pub(crate) mod docker_volumes;
 pub(crate) mod elections;
 pub(crate) mod ensembles;
 pub(crate) mod events;
+pub(crate) mod fetches;
 pub(crate) mod gate;
 pub(crate) mod groups;
 pub(crate) mod health;

@@ -111,6 +111,8 @@ pub(crate) async fn build_context(
         balance: Mutex::default(),
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
+        project_edits: Arc::default(),
+        fetches: Arc::default(),
         takeover_journals: state_dir.folder.join("takeovers"),
         backups: BackupState::new(&state_dir.folder, platform.backup_store.clone())?,
         readiness: readiness::Readiness::default(),

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use super::nodes::{edit, find};
-use super::placement::{require_upgraded, shown};
+use super::placement::shown;
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::nodes::has_docker;
@@ -21,6 +21,7 @@ use crate::agent::context::placement::{availability, cluster, needs_of};
 use crate::agent::context::rpc_client::query_peer;
 use crate::agent::maintenance::local_data::refresh;
 use crate::agent::migration::relief;
+use crate::agent::operations::deployment::rules::require_upgraded;
 use crate::agent::placement::drain::{leftover, stranded};
 use crate::agent::placement::voters::MIN_VOTERS;
 use crate::agent::rpc::{AddedRequest, BalanceRequest};
@@ -322,7 +323,7 @@ impl Watch<'_> {
                 None => drop(silent.insert(*node)),
             }
         }
-        for (service, node) in super::image_copies::last_copies(cx, &live) {
+        for (service, node) in crate::agent::diagnosis::image_copies::last_copies(cx, &live) {
             all.insert((service, node, "the only copy of the image of "), None);
         }
         let view = cx.map_view();

@@ -140,7 +140,7 @@ fn place_of(cx: &Context, spec: &ServiceSpec) -> Option<StoreId> {
 
 /// The node where a service that runs nowhere failed last. It has what the crashed instance printed.
 async fn last_place(cx: &Context, spec: &ServiceSpec) -> Result<StoreId, ApiError> {
-    let failure = super::rollout::last_failure(cx, spec.id).await;
+    let failure = crate::agent::operations::rollout::last_failure(cx, spec.id).await;
     let could_run = |node| spec.engine.container().is_none() || has_docker(cx, node);
     let cause = match failure {
         Some((node, _)) if could_run(node) => return Ok(node),

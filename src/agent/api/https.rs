@@ -4,12 +4,12 @@ use flocker_base::sync::locked;
 use flocker_gossip::map::Edit;
 use zeroize::Zeroizing;
 
-use super::secrets;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::maintenance::acme::{orderer, put};
 use crate::agent::node::acme_client;
+use crate::agent::operations::secrets;
 use crate::agent::routing::acme::{self, Account};
 use crate::api::{ApiError, ErrorCode, HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
 

@@ -69,7 +69,7 @@ impl NodeOperations for AgentOperations {
     }
 
     async fn recovery_plan(&self) -> Result<RecoveryPlan, ApiError> {
-        super::recovery::plan(&self.cx).await
+        crate::agent::diagnosis::recovery::plan(&self.cx).await
     }
 
     async fn label_node(&self, request: NodeLabel) -> Result<NodeLabelled, ApiError> {
@@ -214,7 +214,7 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
     };
     let volumes = view.volumes().map(|v| (&v.spec, view.placement(&v.spec.id).map(|p| &**p)));
     let mut outcome = outcome(spec, cx.is_live(spec.store), volumes, lives);
-    for (service, _) in super::image_copies::last_copies(cx, &[spec.store]) {
+    for (service, _) in crate::agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
         outcome.needs_force.push(format!("no other live node has the image of service {service}"));
     }
     outcome

@@ -3,9 +3,9 @@
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, Transport};
 
-use super::secrets;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{find_service, require_member};
+use crate::agent::operations::secrets;
 use crate::agent::routing::networks::Networks;
 use crate::api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
 use crate::manifest::route;

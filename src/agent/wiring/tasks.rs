@@ -10,9 +10,10 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::api::listener::Listener;
-use crate::agent::api::{self, AgentOperations, tokens};
+use crate::agent::api::{AgentOperations, tokens};
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
+use crate::agent::diagnosis;
 use crate::agent::maintenance::node_removal::{self, NodeRemoval};
 use crate::agent::node::certificate;
 use crate::agent::node::control_plane::ControlPlane;
@@ -71,12 +72,12 @@ impl Agent {
             self.hold_edits_until_synchronised(&operations);
         }
         self.spawn_api(socket, tls, Arc::new(operations));
-        telemetry::spawn(supervisor, cx, options.metrics, api::mesh_status);
+        telemetry::spawn(supervisor, cx, options.metrics, diagnosis::mesh_status);
         if let Some(pool) = self.pool.clone().filter(|_| !options.witness) {
             maintenance::pool::spawn(supervisor, cx, pool);
         }
         plugin::spawn(supervisor, cx);
-        api::notifications::spawn(supervisor, cx);
+        diagnosis::notifications::spawn(supervisor, cx);
         volume::hooks::spawn(supervisor, cx, hooks);
         maintenance::spawn(supervisor, cx);
         snapshot::scrub::spawn(supervisor, cx);
@@ -88,7 +89,7 @@ impl Agent {
     /// With its empty map, a node that has just joined would deploy an existing project again, on new volumes.
     fn hold_edits_until_synchronised(&self, operations: &AgentOperations) {
         let held =
-            Arc::new(Mutex::new(Arc::clone(&operations.project_edits).try_lock_owned().ok()));
+            Arc::new(Mutex::new(Arc::clone(&operations.cx.project_edits).try_lock_owned().ok()));
         self.spawn("first synchronisation", move |cx, stop| async move {
             if stop.run_until_cancelled(cx.until_synchronised()).await.is_some() {
                 locked(&held).take();

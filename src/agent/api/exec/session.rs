@@ -15,11 +15,11 @@ use super::{
     OPEN_TIMEOUT, REQUEST_TIMEOUT, begin, carry, deliver, finish, id_there, inventory, logs, named,
     relay, running_on,
 };
-use crate::agent::api::registry_logins;
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::{find_service, require_member};
 use crate::agent::node::image_store::is_name;
+use crate::agent::operations::deployment::registry_logins;
 use crate::agent::service::logins;
 use crate::agent::volume::one_off::{self, Slot};
 use crate::api::attach::{MOST_BYTES, Said, say};

@@ -4,10 +4,13 @@ use flocker_base::BootTime;
 use flocker_base::sync::locked;
 
 use super::*;
+use crate::agent::context::placement::last_move;
 use crate::agent::migration::shedding;
+use crate::agent::operations::deployment::rules::explain;
 use crate::agent::placement::pressure::{Sample, Utilization};
 use crate::agent::placement::shedding::Disk;
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
+use crate::api::{Availability, ErrorCode};
 use crate::api::{MarkRequest, NodeLabel, NodeOperations as _, Operations as _};
 
 /// A file with a service `db`, which has a volume, and a stateless one, `web`.

@@ -1,0 +1,120 @@
+//! Assembles the status from the nodes' reports and from what the map says.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flocker_base::Name;
+use flocker_gossip::model::ServiceSpec;
+use futures_util::future::BoxFuture;
+
+pub(crate) mod conflicts;
+pub(crate) mod ensembles;
+pub(crate) mod image_copies;
+pub(crate) mod legacy;
+pub(crate) mod lifecycle;
+pub(crate) mod misplaced;
+pub(crate) mod notifications;
+pub(crate) mod recovery;
+pub(crate) mod reports;
+pub mod status;
+
+use self::status::causes::{self, Group};
+use crate::agent::context::Context;
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::maintenance::node_removal;
+use crate::agent::routing::networks::Networks;
+use crate::agent::service::updates::all_failures;
+use crate::agent::state::backups;
+use crate::api::{Liveness, RouteStatus, ServiceState, Status, StatusReport, Subject, VolumeState};
+
+/// What is wrong at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Diagnosis {
+    pub(super) problems: Vec<Group>,
+    /// The nodes, volumes and services without a report, whose problems may be missing.
+    pub(super) unknown: BTreeSet<Name>,
+    /// This node's name, if it reaches no majority. It cannot tell then whether the others are down.
+    pub(super) in_minority: Option<Name>,
+}
+
+impl Diagnosis {
+    fn new(status: &Status, problems: Vec<Group>, mut unknown: BTreeSet<Name>) -> Self {
+        let live = status.nodes.iter().filter(|node| node.liveness == Liveness::Live).count();
+        let is_minority = live * 2 <= status.nodes.len();
+        // What a minority does not run may be running on the other side.
+        let volumes = status.volumes.iter().filter(|volume| {
+            volume.state == VolumeState::Unknown
+                || (is_minority && volume.state != VolumeState::Active)
+        });
+        unknown.extend(volumes.map(|volume| volume.name.clone()));
+        for service in &status.services {
+            let is_elsewhere = match &service.volume {
+                Some(volume) => unknown.contains(volume),
+                None => service.instances.is_empty(),
+            };
+            if service.state == ServiceState::Unknown || (is_minority && is_elsewhere) {
+                unknown.insert(service.name.clone());
+            }
+        }
+        Self { problems, unknown, in_minority: is_minority.then(|| status.viewed_from.clone()) }
+    }
+
+    /// Whether a report about the subject is missing.
+    pub(super) fn is_unknown(&self, subject: &Subject) -> bool {
+        let names = [&subject.node, &subject.peer, &subject.volume, &subject.service];
+        names.into_iter().flatten().any(|name| self.unknown.contains(name))
+    }
+}
+
+/// The status of the cluster, as this node sees it.
+pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> {
+    Box::pin(async move {
+        let (status, diagnosis) = diagnose(&cx).await;
+        StatusReport::new(status, causes::entries(&diagnosis.problems))
+    })
+}
+
+/// The status without its problems, and those.
+pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
+    let (sources, reported) = reports::gather(cx).await;
+    let (mut status, mut found) = status::examine(&sources, reported);
+    let view = cx.map_view();
+    add_published_ports(cx, &mut status);
+    found.extend(conflicts::findings(cx, &view));
+    found.extend(cx.certificate.attention());
+    node_removal::examine(cx, &mut status, &mut found);
+    lifecycle::examine(cx, &mut status, &mut found);
+    examine_updates(cx, &mut found);
+    misplaced::examine(cx, &mut found);
+    found.extend(backups::report::findings(&view, cx.clock.wall()));
+    ensembles::examine(cx, &mut status, &mut found);
+    found.extend(notifications::failures(&view));
+    found.extend(recovery::advice(&status, &found));
+    found.extend(image_copies::findings(cx));
+
+    let silent = status.nodes.iter().filter(|node| !sources.reports.contains_key(&node.store));
+    let silent = silent.map(|node| node.name.clone()).collect();
+    let diagnosis = Diagnosis::new(&status, causes::group(found), silent);
+    (status, diagnosis)
+}
+
+fn examine_updates(cx: &Context, found: &mut Vec<Finding>) {
+    for (ServiceSpec { name, .. }, text) in all_failures(&cx.map_view()) {
+        let summary = format!("the update of service {name} has failed");
+        let failed = Finding::warning(Kind::UpdateFailed.of_service(name), summary);
+        found.push(Finding { text, ..failed.command(format!("flocker service logs {name}")) });
+    }
+}
+
+/// Lists the published ports among the routes.
+fn add_published_ports(cx: &Context, status: &mut Status) {
+    let view = cx.map_view();
+    for (_, service, port) in Networks::of(&view).published() {
+        let node =
+            status.services.iter().find(|it| it.id == service.id).and_then(|it| it.node.clone());
+        let route = RouteStatus { route: port.to_string(), service: service.name.clone(), node };
+        if !status.routes.contains(&route) {
+            status.routes.push(route);
+        }
+    }
+}

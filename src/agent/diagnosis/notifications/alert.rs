@@ -1,0 +1,78 @@
+//! The record of a problem that a receiver has been told of. Pure.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::agent::diagnosis::Diagnosis;
+use crate::agent::diagnosis::legacy::{self, AlertKey};
+use crate::agent::finding::{Finding, Kind};
+use crate::api::{ProblemId, Severity};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Alert {
+    /// Missing in the records of release 0.3.
+    pub(super) problem: Option<ProblemId>,
+    /// Release 0.3 ignores a record without this.
+    #[serde(rename = "fault")]
+    pub(super) legacy: Option<AlertKey>,
+    pub(super) severity: Severity,
+    pub(super) text: String,
+    /// False while a message about it is unconfirmed. The receiver is then due whichever is true.
+    pub(super) is_confirmed: bool,
+    /// Whether a node has failed again soon after its last alert.
+    #[serde(default)]
+    pub(super) is_flapping: bool,
+}
+
+impl Alert {
+    /// An alert that repeats an `unconfirmed` one keeps its id.
+    pub(super) fn new(finding: &Finding, unconfirmed: Option<&Self>) -> Self {
+        Self {
+            problem: Some(finding.id.clone()),
+            legacy: unconfirmed.map_or_else(|| AlertKey::of(&finding.id), |old| old.legacy.clone()),
+            severity: finding.severity,
+            text: finding.summary.clone(),
+            is_confirmed: false,
+            is_flapping: unconfirmed.is_some_and(|old| old.is_flapping),
+        }
+    }
+
+    /// The same for the beginning and the end of a problem.
+    pub(super) fn id(&self) -> String {
+        let key = self.legacy.as_ref().map_or_else(|| json!(self.problem), |key| json!(key));
+        format!("{:.16}", blake3::hash(key.to_string().as_bytes()).to_hex().as_str())
+    }
+
+    pub(super) fn problem(&self) -> ProblemId {
+        let known = self.problem.clone().or_else(|| self.legacy.as_ref()?.problem());
+        known.unwrap_or_else(|| Kind::Unknown.of_cluster())
+    }
+
+    pub(super) fn covers(&self, finding: &Finding) -> bool {
+        match (&self.problem, &self.legacy) {
+            (None, Some(key)) => self.problem() == finding.id || key.covers(&self.text, finding),
+            (problem, _) => problem.as_ref() == Some(&finding.id),
+        }
+    }
+
+    /// Whether it may only seem to have ended, because a report is missing.
+    pub(super) fn is_hidden(&self, diagnosis: &Diagnosis) -> bool {
+        let problem = self.problem();
+        match (problem.kind, &self.legacy) {
+            (Kind::NodeDown | Kind::NoMajority, _) => diagnosis.in_minority.is_some(),
+            (Kind::Unknown, Some(key)) => diagnosis.unknown.iter().any(|name| key.mentions(name)),
+            _ => diagnosis.is_unknown(&problem.subject),
+        }
+    }
+
+    /// What the message about its end says.
+    pub(super) fn resolution(&self) -> String {
+        let problem = self.problem();
+        match (problem.kind, problem.subject.node) {
+            (Kind::NodeDown, Some(node)) => format!("node {node} is no longer reported as down"),
+            (Kind::NoMajority, _) => "a majority of the nodes is connected".to_owned(),
+            _ if self.problem.is_none() => legacy::first_clause(&self.text).join(" "),
+            _ => self.text.clone(),
+        }
+    }
+}

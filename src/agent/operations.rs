@@ -1,0 +1,11 @@
+//! What operators do to projects, services and volumes, once the API has received their request.
+
+pub(crate) mod deployment;
+pub(crate) mod reruns;
+pub(crate) mod revisions;
+pub(crate) mod rollout;
+pub(crate) mod secrets;
+pub(crate) mod services;
+pub(crate) mod stats;
+pub(crate) mod transfer;
+pub(crate) mod volumes;

@@ -1,0 +1,197 @@
+//! Writes a planned deployment to the map, and removes services.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flocker_base::Name;
+use flocker_gossip::map::{Amendment, Edit, MapView};
+use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
+
+pub(crate) mod bundles;
+pub(crate) mod image_pins;
+pub(crate) mod project_clones;
+pub(crate) mod project_files;
+pub(crate) mod project_images;
+pub(crate) mod project_removal;
+pub(crate) mod projects;
+pub(crate) mod registry_logins;
+pub(crate) mod rules;
+pub(crate) mod secret_updates;
+pub(crate) mod spec_diff;
+
+use self::rules::{RuleChange, Rules};
+use super::{reruns, revisions, secrets, services};
+use crate::agent::context::Context;
+use crate::agent::deploy::project::history::History;
+use crate::agent::deploy::{self, Existing};
+use crate::agent::state::saved_secrets;
+use crate::agent::volume::pending_edits::{self, Outcome, waits};
+use crate::api::{ApiError, DeployReply, ErrorCode, Removed};
+use crate::manifest::Deployment;
+
+/// Plans a deployment and writes it. The project's record comes first, so that what is created has an owner.
+pub(crate) async fn apply(
+    cx: &Arc<Context>,
+    deployment: &Deployment,
+    project: Option<(&ProjectSpec, &History)>,
+    policies: &BTreeMap<Name, UpdatePolicy>,
+    rules: &Rules,
+) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
+    let (plan, existing) = services::plan_records(cx, deployment, rules)?;
+    let policy_only = plan.policy_only(&existing);
+    let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
+    if let Some((record, history)) = project {
+        projects::write(cx, record, Some(history)).await?;
+    }
+    revisions::prepare(cx, (deployment, policies), &plan.services)?;
+    // Secrets come before those who read them.
+    secret_updates::of_deployment(cx, secrets, deployment, &plan.services).await.write(cx)?;
+    changes.extend(plan.changes);
+    let ruled = rules::rule_changes(cx, (deployment, rules), &plan.services);
+    rules::store(cx, &ruled)?;
+    for shortfall in &plan.shortfalls {
+        tracing::warn!("{shortfall}");
+    }
+    // Volumes first: a service whose volume is not known would have nowhere to run.
+    let mut here = Vec::new();
+    let view = cx.map_view();
+    let mut warnings = plan.shortfalls;
+    for volume in plan.volumes {
+        match view.volume(&volume.id) {
+            Some(seen) => {
+                let amendment = Amendment::to(seen, &volume);
+                let outcome = pending_edits::amend(cx, volume.id, amendment).await?;
+                warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
+            }
+            None => here.push(Edit::PutVolume(volume)),
+        }
+    }
+    let changes_volume = |new: &ServiceSpec| {
+        view.service(&new.id).is_some_and(|old| old.spec.volume_id() != new.volume_id())
+    };
+    if !here.is_empty() && plan.services.iter().any(changes_volume) {
+        cx.map.edit(std::mem::take(&mut here)).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    plan.services.iter().for_each(|it| reruns::keep_running(cx, &view, it));
+    for service in plan.services {
+        match view.service(&service.id) {
+            Some(seen) => {
+                let amendment = Amendment::to(seen, &service);
+                let outcome = pending_edits::amend_service(cx, &seen.spec, amendment).await?;
+                if outcome == Outcome::Made {
+                    let is_so = |map: &MapView| {
+                        map.service(&service.id).is_none_or(|it| it.spec == service)
+                    };
+                    cx.until_map(is_so).await;
+                }
+                warnings.extend(waits(outcome, &format!("service {}", service.name)));
+            }
+            None => here.push(Edit::PutService(service)),
+        }
+    }
+    here.extend(plan.routes.into_iter().map(Edit::PutRoute));
+    if !here.is_empty() {
+        cx.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    for member in plan.surplus {
+        warnings.push(shrink(cx, &member).await?);
+    }
+    cx.wake.for_all();
+    let mut reply = DeployReply { changes, warnings };
+    if project.is_some() {
+        reruns::rerun_exited(cx, &mut reply, &policy_only).await?;
+    }
+    Ok((reply, ruled))
+}
+
+/// Removes a service that no other links to.
+pub(crate) async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (cx.map_view(), spec.name.clone());
+    if let Some(user) = view.services().map(|s| &s.spec).find(|user| links_to(user, spec)) {
+        let text = format!("{} links to {service}", user.name);
+        return Err(ApiError::new(ErrorCode::Busy, text)
+            .hint(format!("remove {0} first, or deploy {0} without the link", user.name)));
+    }
+    forget(cx, spec).await
+}
+
+/// Forgets a service with its routes. Its volume stays.
+pub(crate) async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (cx.map_view(), spec.name.clone());
+    let keys: Vec<RouteKey> =
+        view.routes().filter(|r| r.spec.service == spec.id).map(|r| r.spec.key.clone()).collect();
+    let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());
+    let outcome = pending_edits::amend_service(cx, spec, Amendment::deletion(&seen)).await?;
+    if let Outcome::Waits { number, why } = outcome {
+        let text = format!(
+            "service {service} will be removed once its volume's master applies the change: {why}"
+        );
+        return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+            "the removal is pending as edit {number}: flocker pending ls, flocker pending drop \
+             {number}"
+        )));
+    }
+    // Whoever deploys it again here must not find it unchanged.
+    cx.until_map(|map| map.service(&spec.id).is_none()).await;
+    let progress = cx.map_view().progress(&spec.id).map(|_| Edit::DeleteProgress(spec.id));
+    let edits = keys.iter().cloned().map(Edit::DeleteRoute).chain(progress).collect::<Vec<_>>();
+    let saved: Vec<_> = saved_secrets::of(&view, spec.id).map(|saved| saved.removal()).collect();
+    if !edits.is_empty() || !saved.is_empty() {
+        cx.map.edit_annotated(&edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    cx.wake.for_all();
+    let routes = keys.iter().map(RouteKey::to_string).collect();
+    let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
+    Ok(Removed { service, routes, volume_kept: volume })
+}
+
+/// Whether a service would miss this one. Members of one set come and go together.
+fn links_to(user: &ServiceSpec, service: &ServiceSpec) -> bool {
+    let set = |it: &ServiceSpec| it.member.as_ref().map(|member| member.set.clone());
+    let together = user.id == service.id || (set(user).is_some() && set(user) == set(service));
+    let links = user.engine.container().into_iter().flat_map(|container| container.links.values());
+    !together && links.into_iter().any(|link| link.service == service.id)
+}
+
+/// Removes a member that its set no longer has, and says what became of its volume.
+pub(crate) async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String, ApiError> {
+    match remove(cx, member).await {
+        Ok(Removed { service, volume_kept: Some(volume), .. }) => Ok(format!(
+            "{service} was removed; its volume {volume} is kept and is reused if the set grows. \
+             To delete it: flocker volume rm {volume}"
+        )),
+        Ok(Removed { service, .. }) => Ok(format!("{service} was removed")),
+        Err(error) if error.code == ErrorCode::TimedOut => {
+            Ok(format!("{}; {}", error.message, error.hint))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+pub(crate) fn existing(cx: &Context) -> Existing {
+    let view = cx.map_view();
+    Existing {
+        volumes: view
+            .volumes()
+            .filter(|v| v.spec.policy.trash.is_none())
+            .map(|v| (v.spec.name.clone(), v.spec.clone()))
+            .collect(),
+        services: view.services().map(|s| (s.spec.name.clone(), s.spec.clone())).collect(),
+        routes: view.routes().map(|r| (r.spec.key.clone(), r.spec.clone())).collect(),
+    }
+}
+
+/// Deploys services and volumes that belong to no project.
+pub(crate) async fn deploy(
+    cx: &Arc<Context>,
+    mut deployment: Deployment,
+) -> Result<DeployReply, ApiError> {
+    let mut warnings = deploy::check_volumes_stay(&deployment, &existing(cx))?;
+    Box::pin(cx.fetches.check(cx, &deployment)).await?;
+    warnings.extend(image_pins::pin(cx, &mut deployment, false).await);
+    let applied = apply(cx, &deployment, None, &BTreeMap::new(), &Rules::new()).await;
+    let (mut reply, ruled) = applied?;
+    rules::report(&ruled, &mut reply);
+    reply.warnings.extend(warnings);
+    Ok(reply)
+}

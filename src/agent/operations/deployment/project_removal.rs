@@ -1,0 +1,209 @@
+//! Removes the services and volumes of a project. As in Docker Compose, removing its volumes never
+//! removes the data of a bind mount or of an external volume.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::Name;
+use flocker_gossip::model::{ProjectSpec, ProjectVolume, ServiceSpec, VolumeSpec};
+use tokio::sync::mpsc;
+
+use super::forget;
+use super::projects::{list, made, mesh, write};
+use crate::agent::context::Context;
+use crate::agent::context::lookup::require_member;
+use crate::agent::deploy::project::history::History;
+use crate::agent::deploy::project::mounts::{self, relative};
+use crate::agent::deploy::project::{self, endpoints, set_of, unit};
+use crate::agent::snapshot::{members, trash};
+use crate::agent::state::{self, groups};
+use crate::api::{
+    ApiError, Change, ChangeKind, ChangedRecord, DeployReply, DownRequest, ErrorCode, Progress,
+    VolumeChanged,
+};
+
+/// How long `down --volumes` keeps volumes in the trash.
+const TRASH_TIME: Duration = Duration::from_secs(7 * 86_400);
+
+pub(crate) async fn down(cx: &Arc<Context>, request: DownRequest) -> Result<DeployReply, ApiError> {
+    require_member(cx)?;
+    let _turn = cx.project_edits.lock().await;
+    let mesh = mesh(cx, |_| true);
+    let existing = &mesh.existing;
+    let (own, others): (Vec<_>, Vec<_>) =
+        mesh.projects.iter().partition(|it| it.name == request.project);
+    let mut record = own.into_iter().next().cloned().ok_or_else(|| {
+        ApiError::not_found(format!("there is no project {}", request.project))
+            .hint("deploy it first, or specify another project with -p")
+    })?;
+    // What another project claims too is left to that one.
+    for other in &others {
+        record.services.retain(|_, name| other.services.values().all(|it| it != name));
+        record.volumes.retain(|_, name| other.volumes.values().all(|it| it != name));
+        record.secrets.retain(|_, name| other.secrets.values().all(|it| it != name));
+    }
+    let is_own = |service: &&ServiceSpec| record.services.values().any(|it| it == unit(service));
+    let services: Vec<ServiceSpec> = existing.services.values().filter(is_own).cloned().collect();
+    project::check_unlinked(&services, existing.services.values())?;
+    remember_mounts(cx, &request.project).await?;
+    let mut reply = DeployReply { changes: Vec::new(), warnings: Vec::new() };
+    let ports = endpoints::port_changes(&mesh, &record, &Vec::from_iter(record.services.values()));
+    remove_services(cx, record.clone(), &services, &mut reply).await?;
+    reply.changes.extend(ports.into_iter().filter(|it| it.change == ChangeKind::Removed).map(made));
+    let names: BTreeSet<&Name> = record.volumes.values().filter(|_| request.volumes).collect();
+    for volume in names.into_iter().filter_map(|name| existing.volumes.get(name)) {
+        match remove_volume(cx, &record, volume, &mut reply).await {
+            Err(error) if error.code == ErrorCode::Busy => {
+                reply.warnings.push(format!("{error}, so it is kept"));
+            }
+            removed => removed?,
+        }
+    }
+    Ok(reply)
+}
+
+/// Before services of a project are removed, records what they mount for its next deployment.
+pub(crate) async fn remember_mounts(cx: &Context, project: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let Some(record) = view.project(project).map(|listed| &listed.spec) else { return Ok(()) };
+    let known = state::projects::history(&view, project);
+    // A clone without a history has yet to learn the names of its volumes.
+    let Some(mut history) = known.or_else(|| record.cloned_from.is_none().then(History::default))
+    else {
+        return Ok(());
+    };
+    history.mounts = mounts::deployed(record, &mesh(cx, |_| false), &history);
+    write(cx, record, Some(&history)).await
+}
+
+/// Moves a volume to the trash, or removes those members of a group that Compose would remove.
+async fn remove_volume(
+    cx: &Arc<Context>,
+    record: &ProjectSpec,
+    volume: &VolumeSpec,
+    reply: &mut DeployReply,
+) -> Result<(), ApiError> {
+    let (view, name) = (cx.map_view(), &volume.name);
+    let is_external = |key: &Name| record.volume_details.get(key).is_some_and(|own| own.external);
+    let members = groups::members_in(&view, record, name);
+    // A clone's bind mounts hold copies of its source's data, and it cannot be cloned again with them.
+    let stays =
+        |own: &ProjectVolume| own.external || (own.path.is_some() && record.cloned_from.is_none());
+    let (kept, doomed): (Vec<_>, Vec<_>) =
+        members.into_iter().partition(|(_, details)| stays(details));
+    for path in kept.iter().filter_map(|(_, details)| details.path.as_deref()).map(relative) {
+        let project = &record.name;
+        reply.warnings.push(format!(
+            "the data of {path} is kept, as that of any bind mount; to remove it: flocker volume rm \
+             -p {project} {path}"
+        ));
+    }
+    if !kept.is_empty() {
+        if !doomed.is_empty() {
+            let doomed: Vec<Name> = doomed.into_iter().map(|(key, _)| key.clone()).collect();
+            let done =
+                remove_members(cx, volume, doomed.clone(), false, &mpsc::channel(1).0).await?;
+            reply.changes.extend(
+                doomed.iter().map(|key| removal(ChangedRecord::Volume, format!("{name}/{key}"))),
+            );
+            reply.warnings.push(done.text);
+        }
+    } else if !record.volumes.iter().any(|(key, own)| own == name && is_external(key)) {
+        let done = trash::remove(cx, name, TRASH_TIME, false).await?;
+        reply.changes.extend(
+            done.warnings.is_empty().then(|| removal(ChangedRecord::Volume, name.to_string())),
+        );
+        reply.warnings.extend(done.warnings);
+    }
+    Ok(())
+}
+
+/// Removes members of a group, and takes them out of their project's record. The caller holds
+/// the lock on projects.
+pub(crate) async fn remove_members(
+    cx: &Arc<Context>,
+    volume: &VolumeSpec,
+    doomed: Vec<Name>,
+    dry_run: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
+    let done = Box::pin(members::remove(cx, volume, doomed.clone(), dry_run, progress)).await?;
+    for mut record in list(cx).projects.into_iter().filter(|_| !dry_run) {
+        // The member that was the root identifies the group, and a set's other volumes have these members too.
+        let is_set =
+            set_of(&volume.name).is_some_and(|set| record.volumes.values().any(|own| *own == set));
+        for key in doomed.iter().filter(|_| !is_set) {
+            if record.volume_details.get(key).is_some_and(|details| !details.was_root)
+                && record.volumes.get(key) == Some(&volume.name)
+            {
+                record.volume_details.remove(key);
+                record.volumes.remove(key);
+            }
+        }
+        write(cx, &record, None).await?;
+    }
+    Ok(done)
+}
+
+/// Removes services of a project and frees their names. If one cannot be removed now, the others still
+/// are, and its error is returned.
+pub(crate) async fn remove_services(
+    cx: &Context,
+    mut record: ProjectSpec,
+    services: &[ServiceSpec],
+    reply: &mut DeployReply,
+) -> Result<(), ApiError> {
+    let mut failure = None;
+    for service in services {
+        match forget(cx, service).await {
+            Ok(removed) => {
+                reply.changes.push(removal(ChangedRecord::Service, removed.service.to_string()));
+                let routes = removed.routes.into_iter();
+                reply.changes.extend(routes.map(|route| removal(ChangedRecord::Route, route)));
+            }
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    let left: BTreeSet<Name> = cx.map_view().services().map(|it| unit(&it.spec).clone()).collect();
+    record.services.retain(|_, name| left.contains(name));
+    record.endpoints.retain(|key, _| record.services.contains_key(key));
+    write(cx, &record, None).await?;
+    failure.map_or(Ok(()), Err)
+}
+
+const fn removal(record: ChangedRecord, name: String) -> Change {
+    Change { record, name, change: ChangeKind::Removed }
+}
+
+/// After `service rm`, the plain name of the service is free, and its volume can be adopted. Qualified
+/// names stay reserved: only the record leads to them.
+pub(crate) async fn release(
+    cx: &Context,
+    service: &Name,
+    volume: Option<&Name>,
+) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let is_unused = |name: &&Name| {
+        view.volume_named(name).is_some_and(|own| cx.service_of(own.spec.id).is_none())
+    };
+    for mut record in list(cx).projects {
+        if record.services.get(service) != Some(service) {
+            continue;
+        }
+        record.services.remove(service);
+        record.endpoints.remove(service);
+        let mut history = state::projects::history(&view, &record.name).unwrap_or_default();
+        // Only the record knows where the members of a group are.
+        let is_plain = |name: &&Name| {
+            record.volumes.get(*name) == Some(*name) && !record.volume_details.contains_key(*name)
+        };
+        let released = volume.filter(is_unused).filter(is_plain);
+        if let Some(name) = released {
+            record.volumes.remove(name);
+            history.released.insert(name.clone());
+        }
+        write(cx, &record, released.map(|_| &history)).await?;
+    }
+    Ok(())
+}

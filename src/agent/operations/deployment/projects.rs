@@ -1,0 +1,403 @@
+//! Deploys and lists Compose projects. [`project::resolve`] decides; this module reads the map,
+//! inspects images and writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flocker_base::Name;
+use flocker_gossip::map::{Edit, MapView};
+use flocker_gossip::model::{ProjectSpec, UpdatePolicy};
+
+use super::project_images::{self, inspect};
+use super::project_removal::remove_services;
+use super::spec_diff::{changes, of_updates};
+use super::{
+    apply, bundles, existing, image_pins, project_clones, project_files, registry_logins, rules,
+};
+use crate::agent::context::Context;
+use crate::agent::context::capabilities::{self, Capability};
+use crate::agent::context::lookup::{remote_master, require_member};
+use crate::agent::context::nodes::old_node;
+use crate::agent::deploy::project::cloning::{self, Cloning};
+use crate::agent::deploy::project::history::History;
+use crate::agent::deploy::project::mounts::MountChange;
+use crate::agent::deploy::project::rules::{prefer_one_region, rules};
+use crate::agent::deploy::project::{
+    self, Images, Mesh, Resolution, Resolved, application, endpoints, set_of, unit,
+};
+use crate::agent::deploy::{mounts_whole, volume_changes};
+use crate::agent::model::Decode as _;
+use crate::agent::operations::services;
+use crate::agent::state;
+use crate::agent::state::annotations::PROJECT;
+use crate::agent::state::lifecycle::{named, schedule};
+use crate::api::{
+    ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, ErrorCode, FieldChange, PlanReply,
+    PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
+};
+use crate::manifest::Deployment;
+
+pub(crate) fn list(cx: &Context) -> ProjectList {
+    let mut projects: Vec<_> = cx.map_view().projects().map(|it| it.spec.clone()).collect();
+    projects.sort_by(|a, b| a.name.cmp(&b.name));
+    ProjectList { projects }
+}
+
+/// The cluster as a project is resolved against it. The volumes that `service rm` released count as
+/// their projects', for each project that `keeps` them.
+pub(super) fn mesh(cx: &Context, keeps: impl Fn(&Name) -> bool) -> Mesh {
+    let (view, existing, mut projects) = (cx.map_view(), existing(cx), list(cx).projects);
+    for index in 0..projects.len() {
+        if !keeps(&projects[index].name) {
+            continue;
+        }
+        let history = state::projects::history(&view, &projects[index].name).unwrap_or_default();
+        for name in history.released.into_iter().filter(|name| existing.volumes.contains_key(name))
+        {
+            if projects.iter().all(|project| project.volumes.values().all(|own| *own != name)) {
+                projects[index].volumes.entry(name.clone()).or_insert(name);
+            }
+        }
+    }
+    let secrets = view.secrets().map(|it| it.spec.name.clone()).collect();
+    Mesh { existing, secrets, projects, old_node: old_node(cx) }
+}
+
+pub(crate) fn names(cx: &Context) -> ClusterNames {
+    let (view, mesh) = (cx.map_view(), mesh(cx, |_| true));
+    let mut names = ClusterNames::of(&mesh.projects);
+    names.services = mesh.existing.services.into_keys().collect();
+    names.volumes = mesh.existing.volumes.into_keys().collect();
+    for project in &mut names.projects {
+        let history = state::projects::history(&view, &project.name).unwrap_or_default();
+        let recorded = project.volumes.clone();
+        let aliases = history.aliases.into_iter();
+        let aliases = aliases.filter_map(|(alias, key)| Some((alias, recorded.get(&key)?.clone())));
+        for (key, location) in aliases.chain(history.foreign) {
+            // The volume that had this key goes by its name from now on.
+            if let Some(hidden) = project.volumes.insert(key.clone(), location) {
+                let name = hidden
+                    .name
+                    .clone()
+                    .unwrap_or_else(|| project::default_name(&project.name, &key));
+                project.volumes.entry(name).or_insert(hidden);
+            }
+        }
+        project.directory = history.directory;
+    }
+    names
+}
+
+/// What the caller knows of a deployment, beyond its request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Origin<'a> {
+    /// The project's directory on the client's machine.
+    pub(crate) directory: Option<&'a str>,
+    /// What to report of the mounts, if the caller fills the volumes itself.
+    pub(crate) mounts: Option<&'a [MountChange]>,
+}
+
+/// A request, and the cluster as it sees it.
+struct Setting<'a> {
+    mesh: Mesh,
+    cloning: Cloning,
+    /// That of the project's last deployment, or of its source if its volumes are being cloned.
+    history: Option<History>,
+    directory: Option<&'a str>,
+    warning: Option<String>,
+}
+
+impl<'a> Setting<'a> {
+    fn new(
+        cx: &Context,
+        request: &mut ProjectRequest,
+        directory: Option<&'a str>,
+    ) -> Result<Self, ApiError> {
+        let (view, project) = (cx.map_view(), &request.project);
+        // As in release 0.1, a file in another directory gets the volume of a removed service.
+        let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
+        let is_adopter = request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless);
+        let mut mesh = mesh(cx, |name| !is_adopter || *name == project.name);
+        let mut history = PROJECT.get(&view, &project.name)?;
+        let warning =
+            application::check(request, directory, &mesh, &history.clone().unwrap_or_default())?;
+        let cloning = cloning::prepare(request, &mut mesh)?;
+        if let Some(source) = request.clone_from.as_ref().filter(|_| !cloning.volumes.is_empty()) {
+            let source = PROJECT.get(&view, &source.project)?.unwrap_or_default();
+            history = Some(History { is_inherited: true, ..source });
+        }
+        Ok(Self { mesh, cloning, history, directory, warning })
+    }
+
+    fn resolve(
+        &self,
+        cx: &Context,
+        request: &ProjectRequest,
+        images: &Images,
+    ) -> Result<Resolution, ApiError> {
+        if request
+            .project
+            .deployment
+            .services
+            .iter()
+            .any(|it| it.engine.options().is_one_off_only())
+        {
+            capabilities::require(cx, Capability::Sessions)?;
+        }
+        let mut services = request.project.deployment.services.iter();
+        if services.any(|draft| schedule::has_zone(draft.engine.options())) {
+            capabilities::require(cx, Capability::TimeZones)?;
+        }
+        let mut resolution =
+            project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
+        let Resolved { deployment, warnings, .. } = &mut resolution.resolved;
+        let changes = volume_changes(deployment, &self.mesh.existing)?;
+        let loses_volume = |name: &Name| {
+            deployment.services.iter().any(|new| new.name == *name && new.volume.is_none())
+        };
+        if changes.iter().any(|(old, _)| {
+            mounts_whole(old) || old.engine.container().is_none() || loses_volume(&old.name)
+        }) {
+            capabilities::require(cx, Capability::VolumeChanges)?;
+        }
+        crate::agent::volume::storage::check(cx, deployment)?;
+        warnings.extend(self.cloning.warnings.iter().chain(&self.warning).cloned());
+        let known = || self.history.as_ref()?.directory.clone();
+        resolution.history.directory = self.directory.map(str::to_owned).or_else(known);
+        Ok(resolution)
+    }
+}
+
+/// Resolves a request as its deployment would, and changes nothing.
+pub(crate) fn preview(
+    cx: &Context,
+    mut request: ProjectRequest,
+    directory: Option<&str>,
+    images: &Images,
+) -> Result<Resolution, ApiError> {
+    Setting::new(cx, &mut request, directory)?.resolve(cx, &request, images)
+}
+
+pub(crate) async fn deploy(
+    cx: &Arc<Context>,
+    mut request: ProjectRequest,
+    origin: Origin<'_>,
+) -> Result<ProjectReply, ApiError> {
+    require_member(cx)?;
+    let mut images = inspect(cx, &request.project.deployment).await;
+    if !request.plan {
+        // A project that is refused fetches nothing.
+        let mut trial = request.clone();
+        let setting = Setting::new(cx, &mut trial, origin.directory)?;
+        project_clones::snapshots(cx, &request, &setting.cloning).await?;
+        registry_logins::check(&request.logins)?;
+        let trial = setting.resolve(cx, &trial, &images)?.resolved;
+        services::plan(
+            cx,
+            &trial.deployment,
+            &rules(&request.project, &trial.record, &trial.deployment)?,
+        )?;
+        bundles::check(cx, &mut request.project.storage)?;
+        images = match cx.fetches.fetch(cx, &request.project.deployment, &request.logins).await {
+            Ok(fetched) => fetched,
+            Err(late) => {
+                let outcome = ProjectOutcome::Fetching(late);
+                return Ok(ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome });
+            }
+        };
+        project_images::require(cx, &trial.deployment, &images)?;
+    }
+    let mut reply = Box::pin(deploy_with(cx, &mut request, origin, &images)).await?;
+    if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
+        if request.keep_logins {
+            reply.changes.extend(registry_logins::keep(cx, &request.logins)?);
+        }
+        reply.warnings.extend(images.iter().filter_map(|(image, layout)| {
+            let why = layout.as_ref().ok()?.pull_error.as_ref()?;
+            Some(format!("image {image} could not be pulled, so an older one may be used: {why}"))
+        }));
+    }
+    Ok(reply)
+}
+
+async fn deploy_with(
+    cx: &Arc<Context>,
+    request: &mut ProjectRequest,
+    Origin { directory, mounts: reported }: Origin<'_>,
+    images: &Images,
+) -> Result<ProjectReply, ApiError> {
+    let _turn = if request.plan { None } else { Some(cx.project_edits.lock().await) };
+    let setting = Setting::new(cx, request, directory)?;
+    let (mesh, last) = (&setting.mesh, setting.history.as_ref());
+    let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
+    let Resolution { resolved, mut history, mounts } = setting.resolve(cx, request, images)?;
+    let Resolved { record, mut deployment, orphans, mut warnings, mut notes } = resolved;
+    let mounts = reported.unwrap_or(&mounts);
+    history.checkouts = kept.checkouts;
+    history.carry_over(last.unwrap_or(&History::default()), &request.project, &record);
+    warnings.extend(kept.warnings);
+    let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
+    notes.extend(clones.iter().map(ToString::to_string));
+    check_pins(cx, &deployment)?;
+    warnings.extend(project::differences::warnings(&deployment.services, &cx.http_ports()));
+    warnings.extend(image_pins::pin(cx, &mut deployment, request.plan).await);
+    let removed: Vec<&Name> = orphans.iter().map(unit).collect();
+    let ports = endpoints::port_changes(mesh, &record, &removed);
+    let mut services = record.services.clone();
+    services.retain(|_, name| deployment.services.iter().any(|it| it.name == *name));
+    let mut rules = rules(&request.project, &record, &deployment)?;
+    if rules::has_regions(cx) {
+        prefer_one_region(&mut rules, &deployment);
+    }
+    let policy = |key| request.project.updates.get(key).copied().unwrap_or_default();
+    let policies = services.iter().map(|(key, name)| (name.clone(), policy(key))).collect();
+    let others = other_changes(cx, &policies, &endpoints::network_changes(mesh, &record));
+    if request.plan {
+        let mut reply = services::plan(cx, &deployment, &rules)?;
+        add_fields(&mut reply, others);
+        reply.changes.extend(ports);
+        reply.warnings.extend(warnings);
+        reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
+        add_mounts(&mut reply, mounts);
+        notes.extend(project::differences::notes(&deployment.services));
+        notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));
+        return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
+    }
+    notes.extend(mounts.iter().filter_map(MountChange::note));
+    let cloned: Vec<String> = clones.iter().map(|it| it.name.to_string()).collect();
+    if !clones.is_empty() {
+        // The record comes first, so that an interrupted deployment can be repeated.
+        write(cx, &record, Some(&history)).await?;
+        project_clones::create(cx, clones).await?;
+    }
+    let (mut reply, ruled) =
+        apply(cx, &deployment, Some((&record, &history)), &policies, &rules).await?;
+    rules::report(&ruled, &mut reply);
+    for change in &mut reply.changes {
+        match change.record {
+            ChangedRecord::Service if others.contains_key(&change.name) => {
+                change.change = ChangeKind::Changed;
+            }
+            ChangedRecord::Volume if cloned.contains(&change.name) => {
+                change.change = ChangeKind::Created;
+            }
+            _ => {}
+        }
+    }
+    reply.changes.extend(ports.into_iter().map(made));
+    reply.warnings.extend(warnings);
+    if !orphans.is_empty() {
+        remove_services(cx, record, &orphans, &mut reply).await?;
+    }
+    Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
+}
+
+fn planned_removal(service: &Name) -> PlannedChange {
+    PlannedChange {
+        record: ChangedRecord::Service,
+        name: service.to_string(),
+        change: ChangeKind::Removed,
+        fields: Vec::new(),
+    }
+}
+
+/// For each deployed service, the changes to settings that are stored outside its definition.
+fn other_changes(
+    cx: &Context,
+    policies: &BTreeMap<Name, UpdatePolicy>,
+    networks: &BTreeMap<String, FieldChange>,
+) -> BTreeMap<String, Vec<FieldChange>> {
+    let view = cx.map_view();
+    let mut found = BTreeMap::new();
+    for (name, policy) in policies {
+        for service in named(&view, name) {
+            let before = of_updates(state::updates::policy(&view, service.id));
+            let mut fields = changes(&before, &of_updates(*policy));
+            fields.extend(networks.get(name.as_str()).cloned());
+            found.insert(service.name.to_string(), fields);
+        }
+    }
+    found.retain(|_, fields| !fields.is_empty());
+    found
+}
+
+fn add_fields(plan: &mut PlanReply, mut others: BTreeMap<String, Vec<FieldChange>>) {
+    for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
+        if let Some(fields) = others.remove(&change.name)
+            && change.change != ChangeKind::Removed
+        {
+            change.change = ChangeKind::Changed;
+            change.fields.extend(fields);
+        }
+    }
+}
+
+/// Gives the plan of each service a line for each of its mounts whose data changes.
+fn add_mounts(plan: &mut PlanReply, mounts: &[MountChange]) {
+    for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
+        let Ok(name) = Name::new(change.name.as_str()) else { continue };
+        let is_set = mounts.iter().all(|mount| mount.service != name);
+        let service = set_of(&name).filter(|_| is_set).unwrap_or(name);
+        for mount in mounts.iter().filter(|mount| mount.service == service) {
+            let after = match &mount.after {
+                Some((volume, content)) => format!("{volume}, {content}"),
+                None => "left behind".to_owned(),
+            };
+            let field = format!("data at {}", mount.target);
+            change.fields.push(FieldChange {
+                field,
+                before: mount.before.clone(),
+                after: Some(after),
+            });
+        }
+    }
+}
+
+/// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.
+fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    for service in deployment.services.iter().filter(|it| it.engine.options().pinned) {
+        let volume =
+            service.volume.as_ref().and_then(|it| view.volume_named(it)).map(|it| it.spec.id);
+        if let Some(master) =
+            volume.filter(|it| cx.pinned_by(*it).is_none()).and_then(|it| remote_master(cx, it))
+        {
+            let (name, there) = (&service.name, cx.name_of(master));
+            let text = format!(
+                "service {name} would write to a host path on {}, but its volume is on {there}",
+                cx.name
+            );
+            return Err(ApiError::new(ErrorCode::CannotPlace, text)
+                .hint(format!("move it to {} first, or deploy on {there}", cx.name)));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn made(PlannedChange { record, name, change, .. }: PlannedChange) -> Change {
+    Change { record, name, change }
+}
+
+/// Writes a project's record if it differs, and with it the history of a deployment.
+pub(crate) async fn write(
+    cx: &Context,
+    record: &ProjectSpec,
+    history: Option<&History>,
+) -> Result<(), ApiError> {
+    let is_written = |map: &MapView| map.project(&record.name).is_some_and(|it| it.spec == *record);
+    let known = state::projects::history(&cx.map_view(), &record.name);
+    let history = history.filter(|history| known.as_ref() != Some(*history));
+    if !is_written(&cx.map_view()) || history.is_some() {
+        let history =
+            history.map(|history| state::projects::store(&record.name, history)).transpose();
+        let history = history.map_err(|error| ApiError::internal(error.to_string()))?;
+        let written =
+            cx.map.edit_annotated(&[Edit::PutProject(record.clone())], history.as_slice());
+        written.map_err(|error| ApiError::internal(error.to_string()))?;
+        cx.until_map(is_written).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+//! Runs services again that have exited, and keeps others running while their updates wait.
+
+use std::collections::BTreeSet;
+
+use flocker_gossip::map::{Amendment, Edit, MapView};
+use flocker_gossip::model::ServiceSpec;
+
+use crate::agent::context::Context;
+use crate::agent::model::Decode as _;
+use crate::agent::state::lifecycle::{Phase, before_update};
+use crate::agent::volume::pending_edits;
+use crate::api::{ApiError, ChangeKind, ChangedRecord, DeployReply, ErrorCode};
+
+/// Records that a service runs as it is until its update has met its dependencies. `view` is the map
+/// before any of those has been changed.
+pub(super) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
+    let record = view.service(&new.id).and_then(|old| before_update(view, &old.spec, new));
+    if let Some(Err(error)) =
+        record.map(|record| cx.map.edit([Edit::PutProgress(Box::new(record))]))
+    {
+        tracing::warn!(
+            service = %new.name,
+            %error,
+            "the service cannot be restarted while its update is pending"
+        );
+    }
+}
+
+/// Runs a service that has exited once more.
+pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    if service.options().is_one_off_only() {
+        let text = format!("service {} runs only on a schedule or on demand", service.name);
+        let hint = format!("run it now: flocker run {}", service.name);
+        return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
+    }
+    let (view, wanted) = (
+        cx.map_view(),
+        ServiceSpec { restarts: service.restarts.wrapping_add(1), ..service.clone() },
+    );
+    let listed = view
+        .service(&service.id)
+        .ok_or_else(|| ApiError::not_found(format!("{} no longer exists", service.name)))?;
+    pending_edits::amend_service(cx, service, Amendment::to(listed, &wanted)).await?;
+    cx.until_map(|map| {
+        map.service(&service.id).is_none_or(|it| it.spec.restarts == wanted.restarts)
+    })
+    .await;
+    Ok(wanted)
+}
+
+/// After a deployment, runs those of its unchanged services again that have failed, or that have completed while
+/// other services changed. A new policy does not count as a change.
+pub(super) async fn rerun_exited(
+    cx: &Context,
+    reply: &mut DeployReply,
+    policy_only: &BTreeSet<String>,
+) -> Result<(), ApiError> {
+    let services = reply.changes.iter_mut().filter(|line| line.record == ChangedRecord::Service);
+    let (unchanged, changed): (Vec<_>, Vec<_>) = services
+        .partition(|line| line.change == ChangeKind::Unchanged || policy_only.contains(&line.name));
+    let is_changed = !changed.is_empty();
+    for change in unchanged {
+        let spec = change
+            .name
+            .parse()
+            .ok()
+            .and_then(|name| Some(cx.map_view().service_named(&name)?.spec.clone()))
+            .filter(|it| !it.options().is_one_off_only());
+        if let Some(spec) =
+            spec.filter(|it| matches!(cx.phase(it), Phase::Exited(code) if code != 0 || is_changed))
+        {
+            rerun(cx, &spec).await?;
+            change.change = ChangeKind::Changed;
+        }
+    }
+    Ok(())
+}

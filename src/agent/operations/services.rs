@@ -1,0 +1,507 @@
+//! Requests about one service (show, restart, stop, start, scale), and the preview of a deployment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::{Name, StoreId, VolumeId};
+use flocker_gossip::map::Amendment;
+use flocker_gossip::model::{RouteKey, ServiceSpec};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::deployment::existing;
+use super::deployment::rules::{self, Rules};
+use super::deployment::spec_diff::{Line, changes, of_links, of_route, of_service, of_volume};
+use super::{reruns, rollout, secrets, stats};
+use crate::agent::context::Context;
+use crate::agent::context::capabilities::{Capability, lacks};
+use crate::agent::context::lookup::{self, find_service};
+use crate::agent::context::nodes::old_node;
+use crate::agent::context::replicas::replica_nodes;
+use crate::agent::context::rpc_client::{self, call_peer};
+use crate::agent::deploy::{self, Existing, Plan};
+use crate::agent::diagnosis::mesh_status;
+use crate::agent::rpc::{Reply, Request, ServiceReport};
+use crate::agent::service::stateless;
+use crate::agent::state::lifecycle::Phase;
+use crate::agent::volume::pending_edits::{self, Outcome, master_of};
+use crate::api::{
+    ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, FieldChange, PlanReply, PlannedChange,
+    Progress, ServiceChanged, ServiceDetails, ServiceReply, ServiceRequest,
+};
+use crate::manifest::{Deployment, MAX_INSTANCES};
+
+/// Time for a node to take an order.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for a service to stop, beside its own grace, or to answer once it is to run.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The longest that anybody may wait for services.
+const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
+/// About so many instances end at the same time.
+const AT_ONCE: u16 = 16;
+/// The most failures told.
+const MAX_FAILURES: usize = 5;
+
+/// Does what was asked.
+pub(crate) async fn run(
+    cx: &Arc<Context>,
+    request: ServiceRequest,
+    progress: mpsc::Sender<Progress>,
+) -> Result<ServiceReply, ApiError> {
+    lookup::require_member(cx)?;
+    let changed = match request {
+        ServiceRequest::Show { service } => {
+            return details(cx, &service).await.map(Box::new).map(ServiceReply::Details);
+        }
+        ServiceRequest::Stats { services } => {
+            return stats::everywhere(cx, services).await.map(ServiceReply::Stats);
+        }
+        ServiceRequest::Await { services, within_ms } => {
+            // Of a set there are the members alone.
+            let named = services.iter().map(|name| match &members_of(cx, name)[..] {
+                [] => find_service(cx, name).map(|it| vec![it]),
+                members => Ok(members.to_vec()),
+            });
+            let specs = named.collect::<Result<Vec<_>, _>>()?.concat();
+            let within = Duration::from_millis(within_ms).min(LONGEST_WAIT);
+            rollout::wait_for_updates(cx, &specs, within, &progress).await?;
+            let stopped = specs.iter().filter(|spec| spec.stopped).count();
+            let text = match (specs.len() - stopped, stopped) {
+                (running, 0) => format!("{running}/{running} services ready"),
+                (running, stopped) => format!("{running} service(s) ready, {stopped} stopped"),
+            };
+            ServiceChanged { services, text }
+        }
+        ServiceRequest::Restart { service } => restart(cx, &service, &progress).await?,
+        ServiceRequest::Stop { service } => set_stopped(cx, &service, true, &progress).await?,
+        ServiceRequest::Start { service } => set_stopped(cx, &service, false, &progress).await?,
+        ServiceRequest::Scale { service, instances } => {
+            scale(cx, &service, instances, &progress).await?
+        }
+    };
+    Ok(ServiceReply::Changed(changed))
+}
+
+async fn restart(
+    cx: &Arc<Context>,
+    name: &Name,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let spec = find_service(cx, name)?;
+    if spec.stopped {
+        let text = format!("service {name} is stopped");
+        return Err(ApiError::new(ErrorCode::Usage, text)
+            .hint(format!("start it: flocker service start {name}")));
+    }
+    if matches!(cx.phase(&spec), Phase::Exited(_)) {
+        rollout::wait(cx, &[reruns::rerun(cx, &spec).await?], SETTLE_TIMEOUT, progress).await?;
+        return Ok(ServiceChanged {
+            services: vec![name.clone()],
+            text: format!("service {name} was run again"),
+        });
+    }
+    let Some(volume) = spec.volume_id() else {
+        return replace_all(cx, spec, progress).await;
+    };
+    let master = lookup::master(cx, volume)?;
+    if master == cx.me {
+        rollout::restart(cx, spec.id)?;
+    } else {
+        match call_peer(cx, master, &Request::Restart(spec.id), RPC_TIMEOUT).await? {
+            Reply::Done => {}
+            other => return Err(rpc_client::unexpected_reply(&other)),
+        }
+    }
+    rollout::wait(cx, &[spec], SETTLE_TIMEOUT, progress).await?;
+    let text = format!("service {name} was restarted on {}", cx.name_of(master));
+    Ok(ServiceChanged { services: vec![name.clone()], text })
+}
+
+/// Has every instance of a service without a volume replaced, one after the other.
+async fn replace_all(
+    cx: &Arc<Context>,
+    spec: ServiceSpec,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec.clone() };
+    reruns::keep_running(cx, &cx.map_view(), &wanted);
+    amend(cx, &wanted).await?;
+    let replacing = wanted.stop_grace.saturating_add(SETTLE_TIMEOUT);
+    let within = replacing.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
+    let name = wanted.name.clone();
+    rollout::wait(cx, &[wanted], within, progress).await?;
+    let text = format!("all instances of {name} were restarted");
+    Ok(ServiceChanged { services: vec![name], text })
+}
+
+/// Has the service's definition changed, and waits until this node knows it.
+pub(super) async fn amend(cx: &Arc<Context>, wanted: &ServiceSpec) -> Result<(), ApiError> {
+    let (view, name) = (cx.map_view(), &wanted.name);
+    let listed = view
+        .service(&wanted.id)
+        .ok_or_else(|| ApiError::not_found("the service no longer exists"))?;
+    let outcome = pending_edits::amend_service(cx, wanted, Amendment::to(listed, wanted)).await?;
+    if let Outcome::Waits { number, why } = outcome {
+        let text = format!(
+            "service {name} is unchanged until its volume's master applies the change: {why}"
+        );
+        return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+            "the change is pending as edit {number}: flocker pending ls, flocker pending drop \
+             {number}"
+        )));
+    }
+    let is_so = |it: &ServiceSpec| {
+        (it.stopped, it.restarts, it.instances)
+            == (wanted.stopped, wanted.restarts, wanted.instances)
+    };
+    cx.until_map(|map| map.service(&wanted.id).is_none_or(|it| is_so(&it.spec))).await;
+    cx.wake.for_all();
+    Ok(())
+}
+
+async fn set_stopped(
+    cx: &Arc<Context>,
+    name: &Name,
+    stopped: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let spec = find_service(cx, name)?;
+    let services = vec![name.clone()];
+    if spec.stopped == stopped {
+        let state = if stopped { "already stopped" } else { "not stopped" };
+        return Ok(ServiceChanged { services, text: format!("service {name} is {state}") });
+    }
+    let wanted = ServiceSpec { stopped, ..spec };
+    amend(cx, &wanted).await?;
+    let within = SETTLE_TIMEOUT + if stopped { wanted.stop_grace } else { Duration::ZERO };
+    let has_volume = wanted.volume.is_some();
+    rollout::wait(cx, &[wanted], within, progress).await?;
+    let text = if stopped && has_volume {
+        format!("service {name} is stopped; its volume is kept and still replicated")
+    } else if stopped {
+        format!("service {name} is stopped")
+    } else {
+        format!("service {name} is ready")
+    };
+    Ok(ServiceChanged { services, text })
+}
+
+/// Has so many instances of a service run, and waits until they do.
+async fn scale(
+    cx: &Arc<Context>,
+    name: &Name,
+    instances: u32,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<ServiceChanged, ApiError> {
+    let instances = number_of(name, instances)?;
+    let size = members_of(cx, name).len();
+    if size > 0 {
+        let text = format!("{name} is a set of {size}, each with its own volume");
+        return Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
+            "set 'instances: {instances}' under 'x-flocker' of {name} in its file, and deploy \
+             again"
+        )));
+    }
+    let spec = find_service(cx, name)?;
+    check_without_volume(&spec)?;
+    let services = vec![name.clone()];
+    let changed = spec.instances.abs_diff(instances);
+    let wanted = ServiceSpec { instances, ..spec };
+    if changed > 0 {
+        amend(cx, &wanted).await?;
+    }
+    if wanted.stopped {
+        let text = format!(
+            "service {name} is stopped; it will run {instances} instance(s) once started: \
+             flocker service start {name}"
+        );
+        return Ok(ServiceChanged { services, text });
+    }
+    // Those that end finish what they have, some at a time.
+    let once = SETTLE_TIMEOUT.saturating_add(wanted.stop_grace);
+    let within = once.saturating_mul(u32::from(1 + changed / AT_ONCE)).min(LONGEST_WAIT);
+    rollout::wait(cx, &[wanted], within, progress).await?;
+    let text = match instances {
+        1 => format!("1 instance of {name} is ready"),
+        _ => format!("{instances} instances of {name} are ready"),
+    };
+    Ok(ServiceChanged { services, text })
+}
+
+fn number_of(name: &Name, instances: u32) -> Result<u16, ApiError> {
+    let usage = |text: String| ApiError::new(ErrorCode::Usage, text);
+    if instances == 0 {
+        return Err(usage(format!("cannot scale {name} to 0 instances")).hint(format!(
+            "stop it: flocker service stop {name}; or remove it: flocker service rm {name}"
+        )));
+    }
+    u16::try_from(instances).ok().filter(|number| *number <= MAX_INSTANCES).ok_or_else(|| {
+        usage(format!("cannot scale {name} to {instances} instances"))
+            .hint(format!("a service can have at most {MAX_INSTANCES} instances"))
+    })
+}
+
+/// The members of the set of this name; none if there is no such set.
+fn members_of(cx: &Context, name: &Name) -> Vec<ServiceSpec> {
+    let of_set = |it: &ServiceSpec| it.member.as_ref().is_some_and(|member| member.set == *name);
+    let view = cx.map_view();
+    view.services().map(|it| &it.spec).filter(|it| of_set(it)).cloned().collect()
+}
+
+fn check_without_volume(service: &ServiceSpec) -> Result<(), ApiError> {
+    let name = &service.name;
+    let (text, hint) = match (&service.member, &service.volume) {
+        (Some(member), _) => (
+            format!(
+                "{name} is a member of the set {0}, in which each member has its own volume",
+                member.set
+            ),
+            format!("set 'instances' of {0} in its file, and deploy again", member.set),
+        ),
+        (None, Some(_)) => (
+            format!("service {name} has a volume, which only one instance can use at a time"),
+            format!(
+                "to run several instances with a volume each, remove it (flocker service rm \
+                 {name}; its volume is kept) and deploy it with 'instances' in 'x-flocker'"
+            ),
+        ),
+        (None, None) if service.options().global || service.options().job => (
+            format!("service {name} is a job or a global service and cannot be scaled"),
+            "change 'deploy.mode' or 'depends_on' in its file".to_owned(),
+        ),
+        (None, None) => return Ok(()),
+    };
+    Err(ApiError::new(ErrorCode::Usage, text).hint(hint))
+}
+
+async fn details(cx: &Arc<Context>, name: &Name) -> Result<ServiceDetails, ApiError> {
+    let spec = find_service(cx, name)?;
+    let (status, standings) = tokio::join!(mesh_status(Arc::clone(cx)), standings(cx, &spec));
+    let mut status = status.status;
+    let at = status.services.iter().position(|it| it.id == spec.id);
+    let service = at.map(|at| status.services.swap_remove(at));
+    let service = service.ok_or_else(|| ApiError::not_found(format!("{name} no longer exists")))?;
+    let running_for_ms = standings.iter().filter_map(|it| it.runs).map(|runs| runs.for_ms).min();
+    let mut failures: Vec<_> = standings.into_iter().flat_map(|it| it.failures).collect();
+    failures.sort_by_key(|failure| std::cmp::Reverse(failure.at));
+    failures.truncate(MAX_FAILURES);
+    let lines = of_service(&spec, service.volume.as_ref().map_or("?", Name::as_str));
+    let routes = status.routes.into_iter().filter(|route| route.service == service.name);
+    Ok(ServiceDetails {
+        stopped: spec.stopped,
+        running_for_ms,
+        definition: lines.into_iter().map(Line::shown).collect(),
+        routes: routes.map(|route| route.route).collect(),
+        volume: status.volumes.into_iter().find(|it| Some(it.id) == spec.volume_id()),
+        failures,
+        placement: rules::explain(cx, &spec),
+        status: service,
+    })
+}
+
+/// How the service stands with each node that may run it or did: each has its own failures.
+async fn standings(cx: &Arc<Context>, spec: &ServiceSpec) -> Vec<ServiceReport> {
+    let view = cx.map_view();
+    let nodes: Vec<StoreId> = match spec.volume_id() {
+        None => {
+            let failed = stateless::unable(cx, spec.id).into_iter();
+            stateless::nodes_of(cx, spec.id).into_iter().chain(failed).chain([cx.me]).collect()
+        }
+        Some(id) => {
+            let (placement, volume) = (cx.placement(id), view.volume(&id));
+            let holders =
+                volume.map(|volume| replica_nodes(&volume.spec, placement.as_ref()).to_vec());
+            holders.into_iter().flatten().chain(master_of(cx, id)).collect()
+        }
+    };
+    let mut asked = JoinSet::new();
+    for node in nodes
+        .into_iter()
+        .collect::<BTreeSet<StoreId>>()
+        .into_iter()
+        .filter(|node| cx.is_live(*node))
+    {
+        let (cx, service) = (Arc::clone(cx), spec.id);
+        asked.spawn(async move { rollout::with(&cx, node, &[service]).await });
+    }
+    // Who does not answer says nothing.
+    asked.join_all().await.into_iter().flatten().flatten().collect()
+}
+
+/// The records that a deployment has to write, and those that exist.
+pub(super) fn plan_records(
+    cx: &Context,
+    deployment: &Deployment,
+    rules: &Rules,
+) -> Result<(Plan, Existing), ApiError> {
+    lookup::require_member(cx)?;
+    deploy::project::check_version(deployment, old_node(cx).as_ref())?;
+    let existing = existing(cx);
+    let placer = rules::placer(cx, deployment, rules)?;
+    let now = cx.clock.wall();
+    let mut plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
+    let view = cx.map_view();
+    let mut nodes = view.nodes().filter(|node| !node.removed);
+    if let Some(old) = nodes.find(|node| lacks(cx, node.store, Capability::Policies)) {
+        plan.drop_baselines(&existing, &old.name);
+    }
+    Ok((plan, existing))
+}
+
+/// What the deployment would do now.
+pub(crate) fn plan(
+    cx: &Context,
+    deployment: &Deployment,
+    rules: &Rules,
+) -> Result<PlanReply, ApiError> {
+    let (plan, existing) = plan_records(cx, deployment, rules)?;
+    let (_, secrets) = secrets::deployed(cx, deployment)?;
+    let places = |stores: &[StoreId]| {
+        let names: Vec<String> = stores.iter().map(|it| cx.name_of(*it).to_string()).collect();
+        names.join(", ")
+    };
+    let ruled = rules::rule_changes(cx, (deployment, rules), &plan.services);
+    let mut reply = compared(&existing, plan, places);
+    for line in &mut reply.changes {
+        let own = ruled.iter().find(|it| it.amend((line.record, &line.name), &mut line.change));
+        line.fields.extend(own.map(|it| it.field.clone()));
+    }
+    let planned = secrets.into_iter().map(|Change { record, name, change }| PlannedChange {
+        record,
+        name,
+        change,
+        fields: Vec::new(),
+    });
+    reply.changes.splice(0..0, planned);
+    Ok(reply)
+}
+
+/// Compares what there is with what would be.
+fn compared(existing: &Existing, plan: Plan, places: impl Fn(&[StoreId]) -> String) -> PlanReply {
+    let volumes = existing.volumes.values().chain(&plan.volumes);
+    let volumes: BTreeMap<VolumeId, &Name> = volumes.map(|it| (it.id, &it.name)).collect();
+    let volume_of = |service: &ServiceSpec| {
+        let name = service.volume_id().and_then(|id| volumes.get(&id));
+        name.map_or("?", |name| name.as_str())
+    };
+    let services = existing.services.values().chain(&plan.services);
+    let services: BTreeMap<_, &Name> = services.map(|it| (it.id, &it.name)).collect();
+    let leads_to = |service| services.get(&service).map(|name| name.to_string());
+    let mut fields: BTreeMap<(u8, String), Vec<FieldChange>> = BTreeMap::new();
+    for new in &plan.volumes {
+        let old = existing.volumes.get(&new.name);
+        let before = old.map(|old| of_volume(&old.policy)).unwrap_or_default();
+        let mut differs = changes(&before, &of_volume(&new.policy));
+        if old.is_none() {
+            let after = Some(places(&new.birth.replicas));
+            differs.push(FieldChange { field: "copies on".to_owned(), before: None, after });
+        }
+        fields.insert((kind(ChangedRecord::Volume), new.name.to_string()), differs);
+    }
+    for new in &plan.services {
+        let old = existing.services.get(&new.name);
+        let lines = |own| [of_service(own, volume_of(own)), of_links(own, leads_to)].concat();
+        let differs = changes(&old.map(lines).unwrap_or_default(), &lines(new));
+        fields.insert((kind(ChangedRecord::Service), new.name.to_string()), differs);
+    }
+    for new in &plan.routes {
+        let before = existing.routes.get(&new.key).map(|old| of_route(old, leads_to(old.service)));
+        let differs = changes(&before.unwrap_or_default(), &of_route(new, leads_to(new.service)));
+        fields.insert((kind(ChangedRecord::Route), RouteKey::to_string(&new.key)), differs);
+    }
+    let removed = removed(existing, &plan);
+    let planned = plan.changes.into_iter().map(|change| {
+        let fields = fields.remove(&(kind(change.record), change.name.clone()));
+        debug_assert!(fields.is_some() == (change.change != ChangeKind::Unchanged));
+        let fields = fields.unwrap_or_default();
+        PlannedChange { record: change.record, name: change.name, change: change.change, fields }
+    });
+    PlanReply { changes: planned.chain(removed).collect(), warnings: plan.shortfalls }
+}
+
+/// The members that a smaller set loses, each with its routes.
+fn removed(existing: &Existing, plan: &Plan) -> Vec<PlannedChange> {
+    let gone = |record, name| {
+        let fields = Vec::new();
+        PlannedChange { record, name, change: ChangeKind::Removed, fields }
+    };
+    let of = |service: &ServiceSpec| {
+        let stays = |key: &RouteKey| plan.routes.iter().any(|route| route.key == *key);
+        let routes = existing.routes.values().filter(|it| it.service == service.id);
+        let routes = routes.filter(|it| !stays(&it.key)).map(|it| it.key.to_string());
+        let routes = routes.map(|name| gone(ChangedRecord::Route, name));
+        [gone(ChangedRecord::Service, service.name.to_string())].into_iter().chain(routes).collect()
+    };
+    plan.surplus.iter().flat_map(|service| -> Vec<_> { of(service) }).collect()
+}
+
+const fn kind(record: ChangedRecord) -> u8 {
+    record as u8
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flocker_base::ServiceId;
+    use flocker_gossip::model::{EngineKind, RouteSpec, SetMember, VolumeMount};
+
+    use super::*;
+
+    fn web() -> ServiceSpec {
+        ServiceSpec {
+            id: ServiceId::from_bytes([1; 16]),
+            name: Name::new("web").expect("a name"),
+            command: vec!["serve".into()],
+            environment: BTreeMap::new(),
+            volume: None,
+            health_path: None,
+            stop_grace: Duration::ZERO,
+            engine: EngineKind::Process,
+            instances: 1,
+            member: None,
+            stopped: false,
+            restarts: 0,
+            secrets: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_scaled_is_refused_with_what_can_be_done() {
+        let name = web().name;
+        assert_eq!(number_of(&name, 1000), Ok(1000));
+        for (number, hint) in
+            [(0, "flocker service stop web"), (1001, "at most 1000"), (70_000, "at most 1000")]
+        {
+            let error = number_of(&name, number).expect_err("refused");
+            assert!(error.code == ErrorCode::Usage && error.hint.contains(hint), "{error:?}");
+        }
+        assert_eq!(check_without_volume(&web()), Ok(()));
+        let mount = VolumeMount { volume: VolumeId::from_bytes([2; 16]), path: String::new() };
+        let alone = ServiceSpec { volume: Some(mount), ..web() };
+        let error = check_without_volume(&alone).expect_err("refused");
+        assert!(error.hint.contains("flocker service rm web"), "{error:?}");
+        let member = Some(SetMember { set: Name::new("db").expect("a name"), number: 2 });
+        let error = check_without_volume(&ServiceSpec { member, ..alone }).expect_err("refused");
+        assert!(error.hint.contains("'instances' of db"), "{error:?}");
+    }
+
+    #[test]
+    fn a_plan_names_what_a_smaller_set_loses() {
+        let key = |port| RouteKey::TcpPort(port);
+        let to =
+            |port, service| RouteSpec { key: key(port), service, certificate: None, told: None };
+        let gone = ServiceSpec { name: Name::new("db-3").expect("a name"), ..web() };
+        let other = ServiceId::from_bytes([9; 16]);
+        let routes = [(1, gone.id), (2, gone.id), (3, other)]
+            .map(|(port, service)| (key(port), to(port, service)));
+        let existing = Existing { routes: routes.into(), ..Existing::default() };
+        // The second one leads elsewhere from then on.
+        let plan = Plan { surplus: vec![gone], routes: vec![to(2, other)], ..Plan::default() };
+        let told = removed(&existing, &plan);
+        assert!(told.iter().all(|it| it.change == ChangeKind::Removed));
+        let names: Vec<_> = told.iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(names, ["db-3", &key(1).to_string()]);
+    }
+}

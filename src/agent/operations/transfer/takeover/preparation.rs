@@ -1,0 +1,269 @@
+//! What precedes the copy of a takeover: the plan, the volumes and the images.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use flocker_base::Name;
+use flocker_gossip::map::Edit;
+use flocker_gossip::model::ProjectSpec;
+use flocker_replicate::transfer::Totals;
+use futures_util::future::try_join_all;
+use indicatif::HumanBytes;
+
+use super::super::findings::{Machine, running, volumes_for};
+use super::super::search::is_occupied;
+use super::super::sources::{Copy, Sources};
+use super::super::{Coordinator, Site, WORK_TIMEOUT, master};
+use super::{Progress, Task};
+use crate::agent::context::error::of_map;
+use crate::agent::context::nodes::has_docker;
+use crate::agent::context::rpc_client::call_peer;
+use crate::agent::deploy::project::history::History;
+use crate::agent::deploy::project::mounts::{Content, MountChange};
+use crate::agent::deploy::project::rules::{prefer_one_region, rules};
+use crate::agent::deploy::project::{Images, Resolution, Resolved};
+use crate::agent::operations::deployment::{
+    bundles, existing, project_images, projects, registry_logins, rules,
+};
+use crate::agent::operations::services;
+use crate::agent::rpc::Request;
+use crate::agent::{deploy, service};
+use crate::api::{ApiError, ErrorCode, ProjectRequest, StepState};
+use crate::manifest::project::{Project, VolumeSource};
+use crate::transfer::messages::{Command, MachineCommand, Mode, TakeoverOptions};
+use crate::transfer::with_hint;
+
+/// In a larger cluster, the image of a service without a volume is fetched only where it starts.
+const MAX_PREFETCHING_NODES: usize = 8;
+
+pub(super) struct Prepared {
+    /// The request, with the external volumes that are still in Docker as volumes to create.
+    pub(super) request: ProjectRequest,
+    pub(super) directory: String,
+    resolved: Resolved,
+    history: History,
+    /// What each service will find in its mounts.
+    pub(super) mounts: Vec<MountChange>,
+    rules: rules::Rules,
+    /// The images that this node has.
+    images: Images,
+    pub(super) tasks: Vec<Task>,
+    pub(super) notes: Vec<String>,
+}
+
+impl Prepared {
+    /// How a volume is laid out.
+    pub(super) fn mode(&self, volume: &Name) -> Mode {
+        let record = &self.resolved.record;
+        let mut tasks = self.tasks.iter().filter(|task| task.copy.volume == *volume);
+        let is_group = tasks.any(|task| task.copy.is_member);
+        let mut keys =
+            record.volumes.iter().filter(|(_, name)| *name == volume).map(|(key, _)| key);
+        let root_member = keys
+            .find(|key| record.volume_details.get(*key).is_some_and(|details| details.was_root))
+            .cloned();
+        Mode::Fill { is_group, root_member }
+    }
+}
+
+/// The warning about a copy whose volume has data. Only an external volume is meant to be shared: on
+/// any other, the application would start without its own data.
+fn skip_occupied(project: &Project, copy: &Copy, from: &str) -> Result<String, ApiError> {
+    let text = format!("{from} is not copied: volume {} already has data", copy.volume);
+    if matches!(project.storage.volumes.get(&copy.key), Some(VolumeSource::External(_))) {
+        return Ok(text);
+    }
+    Err(ApiError::new(ErrorCode::Busy, text).hint(
+        "remove that volume, or add --no-adopt for a new one; --no-take-over starts on its data",
+    ))
+}
+
+/// Marks the mounts of a copy as filled from its source, and returns a note for each.
+fn report_fill(
+    record: &ProjectSpec,
+    copy: &Copy,
+    from: &str,
+    changes: &mut [MountChange],
+) -> Vec<String> {
+    let (content, key) = (Content::FilledFrom(from.to_owned()), &copy.key);
+    let mut notes =
+        Vec::from_iter(copy.mounts.is_empty().then(|| format!("volume {key} is {content}")));
+    for (service, target) in &copy.mounts {
+        let service = record.services.get(service).unwrap_or(service);
+        let change = changes
+            .iter_mut()
+            .find(|change| change.service == *service && Path::new(&change.target) == target);
+        let volume = match change.and_then(|change| change.after.as_mut()) {
+            Some((volume, planned)) => {
+                planned.clone_from(&content);
+                volume.clone()
+            }
+            None => format!("volume {key}"),
+        };
+        notes.push(format!("service {service}: {} ({volume}) is {content}", target.display()));
+    }
+    notes
+}
+
+impl Coordinator {
+    /// Checks all that can be checked, and measures the sources. It changes nothing but images.
+    pub(super) async fn prepare(
+        &mut self,
+        request: &ProjectRequest,
+        directory: String,
+        machine: Option<&Machine>,
+        options: &TakeoverOptions,
+        local: &BTreeSet<Name>,
+    ) -> Result<Prepared, ApiError> {
+        let original = &options.in_docker(&request.project);
+        let (cx, mut request) = (self.cx.clone(), request.clone());
+        for (key, source) in &mut request.project.storage.volumes {
+            if let (VolumeSource::External(name), Some(machine)) = (&*source, machine)
+                && !volumes_for(original, key, &machine.survey).is_empty()
+            {
+                *source = VolumeSource::Named(name.clone());
+            }
+        }
+        let images = if request.plan {
+            project_images::inspect(&cx, &request.project.deployment).await
+        } else {
+            registry_logins::check(&request.logins)?;
+            bundles::check(&cx, &mut request.project.storage)?;
+            loop {
+                match self.cx.fetches.fetch(&cx, &request.project.deployment, &request.logins).await
+                {
+                    Ok(images) => break images,
+                    Err(late) => self.user.note(format!("pulling {}", late.join(", "))).await,
+                }
+            }
+        };
+        let Resolution { resolved, mut history, mut mounts } =
+            projects::preview(&cx, request.clone(), Some(&directory), &images)?;
+        project_images::require(&cx, &resolved.deployment, &images)?;
+        let mut rules = rules(&request.project, &resolved.record, &resolved.deployment)?;
+        if rules::has_regions(&cx) {
+            prefer_one_region(&mut rules, &resolved.deployment);
+        }
+        services::plan(&cx, &resolved.deployment, &rules)?;
+        let sources =
+            Sources { project: original, resolved: &resolved, images: &images, machine, local };
+        let (copies, warnings) = sources.plan(request.adopt == Some(true))?;
+        self.user.warn(warnings).await;
+        let (mut tasks, mut notes) = (Vec::<Task>::new(), Vec::new());
+        for copy in copies {
+            let from = format!("{} on {}", copy.place, self.name_of(copy.site));
+            if is_occupied(&cx, &copy.volume).await {
+                self.user.warn([skip_occupied(original, &copy, &from)?]).await;
+                continue;
+            }
+            let source = match tasks.iter().find(|task| task.copy.site == copy.site) {
+                Some(task) => task.source,
+                None => self.open(copy.site).await?,
+            };
+            let measure = MachineCommand::Measure { place: copy.place.clone(), is_idle: false };
+            let size: Totals =
+                self.links[source].ask(Command::Machine(measure), WORK_TIMEOUT).await.map_err(
+                    |error| with_hint(error, "--no-take-over starts without Docker Compose's data"),
+                )?;
+            let from = format!("{from} ({} file(s), {})", size.files, HumanBytes(size.bytes));
+            notes.extend(report_fill(&resolved.record, &copy, &from, &mut mounts));
+            history.copied.extend((size.files > 0).then(|| copy.key.clone()));
+            tasks.push(Task { copy, size, source });
+        }
+        for note in mounts.iter().filter_map(MountChange::note).filter(|_| !request.plan) {
+            notes.extend((!notes.contains(&note)).then_some(note));
+        }
+        if let Some((on, all)) = machine.and_then(|m| Some((&m.name, running(&m.survey)?))) {
+            notes.push(format!("Docker Compose's containers on {on} are stopped and kept: {all}"));
+        }
+        Ok(Prepared { request, directory, resolved, history, mounts, rules, images, tasks, notes })
+    }
+
+    /// Creates the project's record and its volumes, on Docker Compose's node if the placement rules allow.
+    pub(super) async fn create_volumes(
+        &self,
+        prepared: &Prepared,
+        machine: Option<&Machine>,
+        progress: &mut Progress,
+        shortfalls: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        let (cx, Resolved { record, deployment, .. }) = (&self.cx, &prepared.resolved);
+        let _turn = self.cx.project_edits.lock().await;
+        let (existing, mut placer) =
+            (existing(cx), rules::placer(cx, deployment, &prepared.rules)?);
+        let is_elsewhere = |store| machine.is_some_and(|machine| machine.site != Site::Node(store));
+        let lead = placer.hosts.iter().map(|host| host.candidate.load).max().unwrap_or(0);
+        for host in placer.hosts.iter_mut().filter(|host| is_elsewhere(host.store())) {
+            host.candidate.load += lead + deployment.volumes.len();
+        }
+        let mut plan =
+            deploy::plan_with(deployment, &existing, placer, cx.clock.wall(), || cx.random10())?;
+        plan.volumes.retain(|volume| !existing.volumes.contains_key(&volume.name));
+        progress.has_new_record = cx.map_view().project(&record.name).is_none();
+        projects::write(cx, record, Some(&prepared.history)).await?;
+        let edits: Vec<Edit> = plan.volumes.iter().cloned().map(Edit::PutVolume).collect();
+        if !edits.is_empty() {
+            cx.map.edit(edits).map_err(|error| of_map(&error))?;
+        }
+        progress.created.extend(plan.volumes.iter().map(|volume| volume.name.clone()));
+        cx.until_map(|map| plan.volumes.iter().all(|volume| map.volume(&volume.id).is_some()))
+            .await;
+        cx.wake.for_all();
+        shortfalls.extend(plan.shortfalls);
+        // The deployment no longer sees what these are about.
+        shortfalls.extend(prepared.resolved.warnings.iter().cloned());
+        Ok(())
+    }
+
+    /// Brings each image to where it will run, so that the application is not down for that.
+    pub(super) async fn fetch_images(&self, prepared: &Prepared) -> Result<(), ApiError> {
+        let (cx, view) = (&self.cx, self.cx.map_view());
+        let mut everywhere = cx.live_peers();
+        everywhere.retain(|node| has_docker(cx, *node));
+        if everywhere.len() >= MAX_PREFETCHING_NODES {
+            everywhere.clear();
+        }
+        let mut wanted = BTreeSet::new();
+        for draft in &prepared.resolved.deployment.services {
+            let Some(image) = draft.engine.container().map(|container| &container.image) else {
+                continue;
+            };
+            let Some(name) = &draft.volume else {
+                wanted.insert((cx.me, image, has_docker(cx, cx.me)));
+                wanted.extend(everywhere.iter().map(|node| (*node, image, false)));
+                continue;
+            };
+            let members = (1..=draft.instances.unwrap_or(0))
+                .filter_map(|n| Name::new(format!("{name}-{n}")).ok());
+            for volume in members.chain([name.clone()]).filter_map(|name| view.volume_named(&name))
+            {
+                wanted.insert((master(cx, volume.spec.id)?, image, true));
+            }
+        }
+        self.user
+            .step("images", StepState::Started, "sending the images to their nodes".to_owned())
+            .await;
+        let fetch = async |(node, image, is_required): (_, &String, bool)| {
+            let fetched = if node == cx.me {
+                Box::pin(service::images::have(cx, None, image)).await.map_err(|why| {
+                    ApiError::new(
+                        ErrorCode::CannotPlace,
+                        format!("{} cannot run {image}: {why}", cx.name),
+                    )
+                })
+            } else {
+                // The volume only says which peers to ask first.
+                let volume = flocker_base::VolumeId::from_bytes([0; 16]);
+                let request = Request::HaveImage { volume, image: image.clone() };
+                call_peer(cx, node, &request, WORK_TIMEOUT).await.map(drop)
+            };
+            // A node that fails now can still get the image from this one later.
+            if is_required && !matches!(prepared.images.get(image), Some(Ok(_))) {
+                fetched
+            } else {
+                Ok(())
+            }
+        };
+        try_join_all(wanted.into_iter().map(fetch)).await.map(drop)
+    }
+}
