@@ -26,6 +26,8 @@ mod digest;
 pub(crate) mod job;
 pub(crate) mod layout;
 mod locks;
+pub(crate) mod plan;
+pub(crate) mod saved;
 mod scheduler;
 mod source;
 mod upkeep;

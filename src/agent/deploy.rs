@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, VolumeMount, VolumeSpec};
 
-mod linking;
+pub(crate) mod linking;
 pub(crate) mod placing;
 pub mod project;
-pub(crate) mod restore;
 mod sets;
 mod siblings;
 

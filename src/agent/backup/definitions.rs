@@ -16,7 +16,7 @@ use super::local;
 use super::locks::locking;
 use crate::agent::api_token::TokenId;
 use crate::agent::context::Context;
-use crate::agent::deploy::restore::definitions::{
+use crate::agent::backup::saved::{
     Definitions, Repository, SavedProject, SavedService, SavedVolume, volume_owner,
 };
 use crate::agent::service::{bundles, images};

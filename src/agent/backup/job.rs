@@ -9,7 +9,7 @@ use super::{definitions, upkeep, volume};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::nodes::has_docker;
-use crate::agent::deploy::restore::definitions::volume_owner;
+use crate::agent::backup::saved::volume_owner;
 use crate::agent::state::annotations::BACKUP_RECORD;
 use crate::agent::state::backups::schedule::Job;
 use crate::agent::state::backups::{self, Record, Settings, Subject};

@@ -12,7 +12,7 @@ use super::layout::{self, DATA, Summary};
 use super::{digest, locks, source, upkeep};
 use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
-use crate::agent::deploy::restore::definitions::used_by;
+use crate::agent::backup::saved::used_by;
 use crate::agent::state::backups::{CLUSTER, Record, schedule};
 use crate::agent::volume::staging;
 use crate::api::{ApiError, ErrorCode};

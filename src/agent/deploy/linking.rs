@@ -22,7 +22,7 @@ fn with_stable_address(id: ServiceId, name: &Name) -> ServiceId {
 }
 
 /// The ids of all services by name, with new ones for those that are to be made.
-pub(super) fn ids<'a>(
+pub(crate) fn ids<'a>(
     deployment: &'a Deployment,
     existing: &'a Existing,
     now: WallTime,

@@ -34,11 +34,11 @@ pub(crate) struct Placer {
 }
 
 /// The services of a volume, each with the name that its rules are under.
-pub(super) type Users<'a> = [(&'a Name, &'a ServiceDraft)];
+pub(crate) type Users<'a> = [(&'a Name, &'a ServiceDraft)];
 
 impl Placer {
     /// Active nodes without labels, and no rules.
-    pub(super) fn plain(candidates: &[Candidate]) -> Self {
+    pub(crate) fn plain(candidates: &[Candidate]) -> Self {
         Self { hosts: candidates.iter().map(Host::unnamed).collect(), ..Self::default() }
     }
 
@@ -71,7 +71,7 @@ impl Placer {
     }
 
     /// Places a new volume. `siblings` are the masters of the other volumes of its set.
-    pub(super) fn allocate(
+    pub(crate) fn allocate(
         &mut self,
         volume: (&Name, &VolumePolicy),
         users: &Users<'_>,
@@ -172,7 +172,7 @@ impl Placer {
     }
 
     /// Checks that every instance of a stateless service with changed rules has a place.
-    pub(super) fn check_instances(
+    pub(crate) fn check_instances(
         &mut self,
         draft: &ServiceDraft,
         (id, instances): (ServiceId, u16),

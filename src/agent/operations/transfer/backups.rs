@@ -15,7 +15,7 @@ use super::{Coordinator, Reporter, connect, master, unless};
 use crate::agent::backup::{self, definitions, job};
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::find_volume;
-use crate::agent::deploy::restore::definitions::volume_owner;
+use crate::agent::backup::saved::volume_owner;
 use crate::agent::state::backups::{self, Subject};
 use crate::api::{ApiError, ErrorCode, StepState};
 use crate::restic::Update;

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use crate::agent::backup::{self, definitions};
 use crate::agent::catalog::selector::{format_time, moment};
 use crate::agent::context::Context;
-use crate::agent::deploy::restore::definitions::Definitions;
+use crate::agent::backup::saved::Definitions;
 use crate::agent::state::backups::Settings;
 use crate::api::{ApiError, ErrorCode};
 use crate::restic::{Access, Restic, ResticError};

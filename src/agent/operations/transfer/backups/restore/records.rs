@@ -8,8 +8,8 @@ use flocker_gossip::model::{RevisionSnapshot, ServiceProgress, Update};
 
 use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
-use crate::agent::deploy::restore::definitions::SavedService;
-use crate::agent::deploy::restore::{Plan, PlannedVolume};
+use crate::agent::backup::saved::SavedService;
+use crate::agent::backup::plan::{Plan, PlannedVolume};
 use crate::agent::operations::deployment::{projects, secret_updates};
 use crate::agent::operations::secrets;
 use crate::agent::state::annotations::BACKUP_POLICY;

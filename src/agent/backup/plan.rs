@@ -6,16 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{ContainerOptions, EngineKind, RouteSpec, ServiceSpec, VolumeSpec};
 
-pub(crate) mod definitions;
 pub(crate) mod selection;
 
-use super::placing::Placer;
-use super::project::unit;
-use super::{Existing, linking};
+use crate::agent::deploy::placing::Placer;
+use crate::agent::deploy::project::unit;
+use crate::agent::deploy::{Existing, linking};
 use crate::api::{ApiError, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, route};
 use crate::transfer::backup::{Action, Backup, Policy, Restored, RestoredItem};
-use definitions::{Definitions, SavedService, SavedVolume, volume_owner};
+use super::saved::{Definitions, SavedService, SavedVolume, volume_owner};
 use selection::Selected;
 
 pub(crate) struct Input<'a> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
 
-use super::definitions::{Definitions, SavedProject, SavedService, SavedVolume, volume_owner};
+use crate::agent::backup::saved::{Definitions, SavedProject, SavedService, SavedVolume, volume_owner};
 use crate::agent::model::Decode as _;
 use crate::agent::routing::acme;
 use crate::api::{ApiError, ErrorCode};
