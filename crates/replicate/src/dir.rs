@@ -211,7 +211,7 @@ impl Backend for DirBackend {
         quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
         let volume = self.volume(volume)?;
-        let _turn = self.snapshots.wait();
+        let _turn = (!quiesce.is_coordinated()).then(|| self.snapshots.wait());
         volume.snapshot(epoch, now, guid, quiesce, None)
     }
 

@@ -56,6 +56,12 @@ pub trait Quiesce: Send + Sync + Debug {
     fn needs_one_instant(&self) -> bool {
         false
     }
+    /// Whether the pause is shared with other volumes. The backend then freezes exactly once, even if nothing has
+    /// changed, and captures the state during that pause. Both calls may block until the other volumes' snapshots
+    /// get as far, so the backend must hold nothing that those need.
+    fn is_coordinated(&self) -> bool {
+        false
+    }
 }
 
 /// The service, frozen for as long as this lives.

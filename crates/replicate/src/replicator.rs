@@ -258,7 +258,7 @@ impl Replicator {
         &self,
         volume: VolumeId,
     ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (taken, newest) = self.inner.snapshot(volume).await?;
+        let (taken, newest) = self.inner.snapshot(volume, None).await?;
         self.inner.tell(Event::Noticed(volume, newest));
         Ok(taken)
     }
@@ -272,7 +272,7 @@ impl Replicator {
         &self,
         volume: VolumeId,
     ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (taken, newest) = self.inner.snapshot_as_is(volume).await?;
+        let (taken, newest) = self.inner.snapshot_as_is(volume, None).await?;
         self.inner.tell(Event::Noticed(volume, newest));
         Ok(taken)
     }
@@ -295,7 +295,17 @@ impl Replicator {
             let takes_long = deadline >= SOON;
             let _long = if takes_long { self.inner.asked_long.acquire().await.ok() } else { None };
             let _permit = self.inner.asked.acquire().await.ok();
-            self.inner.send(volume, target).await
+            let wanted = self.head(volume).map(|(head, _)| head);
+            let mut reached = None;
+            loop {
+                // A session sends only a few snapshots, and the named ones come first.
+                let delivered = self.inner.send(volume, target).await?;
+                let head = Some(delivered.info.head);
+                if head >= wanted || head <= reached {
+                    return Ok::<_, ReplicateError>(delivered);
+                }
+                reached = head;
+            }
         };
         let delivered = timeout(deadline, sending).await.map_err(late)??;
         let head = delivered.info.head;

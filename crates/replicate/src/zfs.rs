@@ -28,7 +28,7 @@ use flocker_base::{Clock, Epoch, Head, VolumeId, WallTime};
 use crate::backend::Backend;
 use crate::error::{BackendError, Result};
 use crate::file_tree::Tree;
-use crate::hooks::Quiesce;
+use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
@@ -256,13 +256,14 @@ impl Backend for ZfsBackend {
         epoch: Epoch,
         now: WallTime,
         guid: Guid,
-        _quiesce: &dyn Quiesce,
+        quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
-        self.volume(volume)?.snapshot(epoch, now, guid, None)
+        self.volume(volume)?.snapshot(epoch, now, guid, quiesce, None)
     }
 
     fn snapshot_after(&self, volume: VolumeId, after: Head, keep: &Keep) -> Result<SnapshotInfo> {
-        let taken = self.volume(volume)?.snapshot(keep.epoch, keep.now, keep.guid, Some(after))?;
+        let taken =
+            self.volume(volume)?.snapshot(keep.epoch, keep.now, keep.guid, &Still, Some(after))?;
         taken.ok_or(BackendError::NotWritable(volume))
     }
 

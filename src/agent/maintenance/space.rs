@@ -12,6 +12,8 @@ use flocker_replicate::{PoolSpace, SessionError, Thinned};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::agent::service::updates::keep_snapshots;
+use crate::agent::state::restore_points::local::is_short;
 use crate::task::spawn_blocking;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -52,6 +54,9 @@ async fn measure_pool(cx: &Context) -> Option<PoolSpace> {
     let pool = measured.inspect_err(|error| tracing::debug!(%error, "cannot measure the pool"));
     let pool = pool.ok().flatten();
     let before = std::mem::replace(&mut *locked(&cx.health.space.pool), pool);
+    if pool.is_some_and(is_short) != before.is_some_and(is_short) {
+        keep_snapshots(cx, &cx.map_view());
+    }
     if pool.is_some_and(PoolSpace::is_low) && !before.is_some_and(PoolSpace::is_low) {
         let text = format!("the pool of node {} is low on space", cx.name);
         cx.events.add_news(cx.clock.wall(), "pool.low", cx.name.as_str(), text);

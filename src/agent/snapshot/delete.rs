@@ -13,7 +13,7 @@ use crate::agent::catalog::selector::{self, Catalog, Known, choose};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{find_volume, master};
 use crate::agent::rpc::SnapshotCommand;
-use crate::agent::state::snapshot_names;
+use crate::agent::state::{restore_points, snapshot_names};
 use crate::api::{ApiError, ErrorCode, Progress, VolumeChanged};
 
 pub(crate) async fn drop_branch(
@@ -107,6 +107,10 @@ pub(crate) async fn remove_snapshot(
     let own_names: Vec<_> =
         given.iter().filter(|(_, own)| *own == known.info.guid).map(|(name, _)| name).collect();
     let mut warnings = may_stay(&catalog, |node| cx.name_of(node));
+    let points = restore_points::snapshots(&cx.map_view(), id);
+    for (point, _) in points.iter().filter(|(_, own)| *own == known.info.guid) {
+        warnings.push(format!("restore point {point} cannot be used without it"));
+    }
     let name = own_names.iter().fold(known.name(), |text, name| format!("{text} ({name})"));
     let names = |stores: &[StoreId]| {
         let names: Vec<_> = stores.iter().map(|s| cx.name_of(*s).to_string()).collect();

@@ -35,6 +35,11 @@ pub(crate) async fn name(
     let (id, volume) = (found.spec.id, &found.spec.name);
     let (mut catalog, _) = inventory::gather(cx, id).await;
     check(name, volume, &catalog)?;
+    if snapshot_names::given(&cx.map_view(), id).len() >= MAX_NAMES {
+        let text = format!("volume {volume} has {MAX_NAMES} named snapshots, which is the limit");
+        return Err(ApiError::new(ErrorCode::Usage, text)
+            .hint(format!("remove one: flocker snapshot rm {volume} NAME")));
+    }
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
         None => {
@@ -59,7 +64,7 @@ pub(crate) async fn name(
 }
 
 /// Writes changes of names, and drops those of volumes that were purged.
-pub(super) fn store(cx: &Context, mut changes: Vec<Annotation>) -> Result<(), ApiError> {
+pub(crate) fn store(cx: &Context, mut changes: Vec<Annotation>) -> Result<(), ApiError> {
     let view = cx.map_view();
     let stale =
         snapshot_names::all_given(&view).filter(|(volume, ..)| view.is_volume_deleted(volume));
@@ -69,7 +74,8 @@ pub(super) fn store(cx: &Context, mut changes: Vec<Annotation>) -> Result<(), Ap
     Ok(())
 }
 
-fn check(name: &str, volume: &Name, catalog: &Catalog) -> Result<(), ApiError> {
+/// Fails unless the name is valid, and free in this volume.
+pub(crate) fn check(name: &str, volume: &Name, catalog: &Catalog) -> Result<(), ApiError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let is_valid = name.len() <= MAX_NAME_BYTES
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -91,9 +97,6 @@ fn check(name: &str, volume: &Name, catalog: &Catalog) -> Result<(), ApiError> {
             format!("volume {volume} already has a snapshot or branch {name}"),
             "choose another name".to_owned(),
         )
-    } else if catalog.names.len() >= MAX_NAMES {
-        let hint = format!("remove one: flocker snapshot rm {volume} NAME");
-        (format!("volume {volume} has {MAX_NAMES} named snapshots, which is the limit"), hint)
     } else {
         return Ok(());
     };

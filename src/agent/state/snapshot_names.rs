@@ -6,7 +6,7 @@ use flocker_base::VolumeId;
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_replicate::Guid;
 
-use super::updates;
+use super::{restore_points, updates};
 use crate::agent::state::annotations::SNAPSHOT;
 
 pub(crate) fn set(volume: VolumeId, name: &str, snapshot: Guid) -> Annotation {
@@ -27,7 +27,15 @@ pub(crate) fn given(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
     SNAPSHOT.under(view, &volume).filter_map(|(name, snapshot)| Some((name, snapshot?))).collect()
 }
 
+/// The snapshots that users have named, alone or in a restore point.
+pub(crate) fn permanent(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
+    let mut of_points = restore_points::snapshots(view, volume);
+    of_points.retain(|(name, _)| !restore_points::is_generated(name));
+    [given(view, volume), of_points].concat()
+}
+
 /// All names of a volume's snapshots.
 pub(crate) fn of(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
-    [given(view, volume), updates::snapshots(view, volume)].concat()
+    [given(view, volume), updates::snapshots(view, volume), restore_points::snapshots(view, volume)]
+        .concat()
 }

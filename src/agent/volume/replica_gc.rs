@@ -115,7 +115,7 @@ pub(crate) async fn discard(
                 Err(error) => tracing::debug!(%copy, %error, "cannot list a replica's snapshots"),
             }
         }
-        let named = snapshot_names::given(&cx.map_view(), id);
+        let named = snapshot_names::permanent(&cx.map_view(), id);
         let is_irreplaceable = |info: &&SnapshotInfo| {
             named.iter().any(|(_, guid)| *guid == info.guid)
                 && masters.iter().all(|theirs| theirs.guid != info.guid)

@@ -73,7 +73,7 @@ pub(in crate::cli) enum Snapshot {
     Name(SnapshotName),
     /// Remove a snapshot from every node.
     #[command(visible_alias = "remove", long_about = snapshots::SNAPSHOT_RM, after_long_help = snapshots::snapshot_rm())]
-    Rm(SnapshotChange),
+    Rm(SnapshotRm),
     /// Show which files differ between two snapshots.
     #[command(long_about = snapshots::SNAPSHOT_DIFF, after_long_help = snapshots::snapshot_diff())]
     Diff(SnapshotDiff),
@@ -273,10 +273,32 @@ pub(in crate::cli) struct SnapshotLs {
 }
 
 #[derive(Debug, Args)]
+pub(in crate::cli) struct SnapshotRm {
+    /// The volume.
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume, required_unless_present = "all")]
+    pub(in crate::cli) volume: Option<Spelled>,
+    /// The snapshot.
+    #[arg(value_name = "SNAPSHOT", required_unless_present = "all")]
+    pub(in crate::cli) snapshot: Option<String>,
+    /// Remove this restore point of the project instead.
+    #[arg(long, value_name = "POINT", conflicts_with = "volume")]
+    pub(in crate::cli) all: Option<String>,
+    /// Do not prompt for confirmation.
+    #[arg(short, long)]
+    pub(in crate::cli) yes: bool,
+    /// Show what would be done without changing anything.
+    #[arg(long)]
+    pub(in crate::cli) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotCreate {
     /// The volume.
-    #[arg(value_name = "VOLUME", value_parser = Spelled::volume)]
-    pub(in crate::cli) volume: Spelled,
+    #[arg(value_name = "VOLUME", value_parser = Spelled::volume, required_unless_present = "all")]
+    pub(in crate::cli) volume: Option<Spelled>,
+    /// Take a restore point: all volumes of the project at one instant.
+    #[arg(long, conflicts_with = "volume")]
+    pub(in crate::cli) all: bool,
     /// Give the snapshot this name, and keep it until it is removed.
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) name: Option<String>,

@@ -11,7 +11,9 @@ use flocker_base::Name;
 use flocker_base::sync::locked;
 
 use super::scope::Use;
-use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, confirm, unless_interrupted};
+use super::{
+    CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, confirm, restore_points, unless_interrupted,
+};
 use crate::api::{
     ApiError, ErrorCode, FilePath, FileRequest, Listing, Progress, VolumeChanged, VolumeEdit,
     VolumeReply, VolumeRequest,
@@ -19,8 +21,8 @@ use crate::api::{
 use crate::cli::args::snapshots::{
     Branch, BranchDrop, BranchLs, BranchOne, One, Snapshot, SnapshotBrowse, SnapshotChange,
     SnapshotCreate, SnapshotDiff, SnapshotLs, SnapshotMount, SnapshotName, SnapshotRestore,
-    SnapshotUnmount, Volume, VolumeClone, VolumeCreate, VolumeDiff, VolumeResize, VolumeRm,
-    VolumeSet, VolumeUndelete,
+    SnapshotRm, SnapshotUnmount, Volume, VolumeClone, VolumeCreate, VolumeDiff, VolumeResize,
+    VolumeRm, VolumeSet, VolumeUndelete,
 };
 use crate::cli::names::{Kind, Resolved, Spelled};
 use crate::cli::output::{self, Ended};
@@ -278,6 +280,18 @@ async fn branch(context: &Context, command: Branch) -> Result<(), Ended> {
     }
 }
 
+async fn create_snapshot(context: &Context, args: SnapshotCreate) -> Result<(), Ended> {
+    let Some(volume) = args.volume.filter(|_| !args.all) else {
+        return restore_points::create(context, args.name).await;
+    };
+    let volume = context.resolve(&volume, Use::Change).await?.name()?;
+    let request = match args.name {
+        Some(name) => Request::Edit(VolumeEdit::NameSnapshot { volume, snapshot: None, name }),
+        None => VolumeRequest::Snapshot { volume }.into(),
+    };
+    change(context, request).await
+}
+
 pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Result<(), Ended> {
     match command {
         Snapshot::Ls(SnapshotLs { volume, limit: most }) => {
@@ -295,30 +309,29 @@ pub(in crate::cli) async fn snapshot(context: &Context, command: Snapshot) -> Re
                 _ => Err(nonsense()),
             }
         }
-        Snapshot::Create(SnapshotCreate { volume, name }) => {
-            let volume = context.resolve(&volume, Use::Change).await?.name()?;
-            let Some(name) = name else {
-                return change(context, VolumeRequest::Snapshot { volume }).await;
-            };
-            change(
-                context,
-                Request::Edit(VolumeEdit::NameSnapshot { volume, snapshot: None, name }),
-            )
-            .await
-        }
+        Snapshot::Create(args) => create_snapshot(context, args).await,
         Snapshot::Name(SnapshotName { volume, snapshot, name }) => {
             let (volume, snapshot) =
                 (context.resolve(&volume, Use::Change).await?.name()?, Some(snapshot));
             change(context, Request::Edit(VolumeEdit::NameSnapshot { volume, snapshot, name }))
                 .await
         }
-        Snapshot::Rm(SnapshotChange { volume, snapshot, yes, dry_run }) => {
+        Snapshot::Rm(SnapshotRm {
+            volume: Some(volume),
+            snapshot: Some(snapshot),
+            yes,
+            dry_run,
+            ..
+        }) => {
             let volume: Name = context.name_of(&volume, Use::Change).await?;
             change_if_sure(context, yes || dry_run, |asks, seen| {
                 let (volume, snapshot) = (volume.clone(), seen.unwrap_or_else(|| snapshot.clone()));
                 VolumeRequest::RemoveSnapshot { volume, snapshot, dry_run: dry_run || asks }.into()
             })
             .await
+        }
+        Snapshot::Rm(SnapshotRm { all, yes, dry_run, .. }) => {
+            restore_points::remove(context, &all.unwrap_or_default(), yes, dry_run).await
         }
         Snapshot::Rollback(args) => roll_back(context, args).await,
         Snapshot::Diff(SnapshotDiff { volume, from, to, limit: most }) => {

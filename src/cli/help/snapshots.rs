@@ -37,7 +37,7 @@ pub(in crate::cli) const VOLUME_UNDELETE: &str = "\
 Restores a volume from the trash. If its name has been reused, specify a new one.";
 
 pub(in crate::cli) const VOLUME_CLONE: &str = "\
-Creates volumes from a volume's newest snapshot, or from the snapshot or branch named after '@'. \
+Creates volumes from a volume's current data, or from the snapshot or branch named after '@'. \
 No data is copied on the node that holds the snapshot; the replicas required by the new volume's \
 policy are created afterwards. Each clone is an independent volume. Unspecified policy settings \
 are inherited from the source.";
@@ -70,7 +70,11 @@ name.";
 
 pub(in crate::cli) const SNAPSHOT_CREATE: &str = "\
 Takes a snapshot now, if data has changed since the last one. It is replicated and pruned like \
-any other snapshot, unless --name keeps it.";
+any other snapshot, unless --name keeps it.
+
+With --all, takes a restore point: a snapshot of each of the project's volumes at one instant, \
+on whichever nodes they are. Their services pause briefly. If there is no common instant, the \
+point is still made, with a warning. 'flocker history' lists the points.";
 
 pub(in crate::cli) const SNAPSHOT_NAME: &str = "\
 Gives a snapshot a name that the other commands accept. Retention and a full disk no longer remove \
@@ -84,7 +88,9 @@ snapshot and are listed: repeat the command when they are back. Prompts for conf
 
 Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
 age ('10m ago'), as listed (3/17), or by a prefix of its id. To remove a branch, use 'flocker \
-volume branch drop'.";
+volume branch drop'.
+
+With --all, removes a restore point of the project. Its snapshots then expire like any other.";
 
 pub(in crate::cli) const SNAPSHOT_DIFF: &str = "\
 Lists the files added (+), removed (-) or changed (~) between two snapshots, with their sizes.
@@ -261,6 +267,7 @@ pub(in crate::cli) fn snapshot_create() -> String {
         &[
             ("Take a snapshot now; it expires like any other:", "flocker snapshot create pg"),
             ("Keep it until you remove it:", "flocker snapshot create pg --name before-v2"),
+            ("All volumes of the project at one instant:", "flocker snapshot create --all"),
         ],
         &[NoAgent, NotFound, Fenced],
     )
@@ -275,7 +282,10 @@ pub(in crate::cli) fn snapshot_name() -> String {
 
 pub(in crate::cli) fn snapshot_rm() -> String {
     page(
-        &[("Remove a snapshot that contains sensitive data:", "flocker snapshot rm pg 3/17")],
+        &[
+            ("Remove a snapshot that contains sensitive data:", "flocker snapshot rm pg 3/17"),
+            ("Remove a restore point:", "flocker snapshot rm --all before-v2"),
+        ],
         &[NoAgent, NotFound, Busy],
     )
 }

@@ -17,6 +17,7 @@ use crate::model::{Destroy, Guid, Keep, SnapshotInfo, StreamHeader, UNKNOWN_LENG
 use crate::retention::Retention;
 
 mod conversions;
+mod coordinated;
 mod disks;
 mod faults;
 pub mod kills;
@@ -38,7 +39,8 @@ pub fn run(fresh: Fresh<'_>) {
 
 /// Runs every check but these.
 pub fn run_but(left_out: &[&str], fresh: Fresh<'_>) {
-    let checks: [(&str, Check); 15] = [
+    let checks: [(&str, Check); 16] = [
+        ("a coordinated snapshot shows its one pause", coordinated::shows_its_pause),
         ("a history continues from another storage", conversions::continues_a_history),
         ("a new volume is empty and standing", new_volume),
         ("a snapshot is taken only if something changed", snapshot_if_changed),

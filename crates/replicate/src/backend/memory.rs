@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use crate::backend::Backend;
 use crate::error::{BackendError, Result};
-use crate::hooks::Quiesce;
+use crate::hooks::{Frozen, Quiesce};
 use crate::model::{
     Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage, lineage_of,
     short_guid,
@@ -139,6 +139,7 @@ impl Backend for MemoryBackend {
         quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
         self.may(Operation::Snapshot)?;
+        let _frozen = Frozen::new(quiesce);
         self.with(volume, |memory| {
             if !memory.writable {
                 return Err(BackendError::NotWritable(volume));
@@ -151,12 +152,7 @@ impl Backend for MemoryBackend {
             if head.epoch > epoch {
                 return Err(BackendError::StaleEpoch { volume, epoch, newest: head.epoch });
             }
-            let frozen = quiesce.freeze();
-            let tree = self.capture(volume);
-            if frozen {
-                quiesce.thaw();
-            }
-            let tree = tree?;
+            let tree = self.capture(volume)?;
             if newest.is_some_and(|kept| kept.tree == tree && head.epoch == epoch) {
                 return Ok(None);
             }

@@ -80,7 +80,7 @@ impl Volume {
 
     fn keep_live(&self, guid: &Guid, quiesce: &dyn Quiesce) -> Result<PathBuf> {
         let live = self.path("live");
-        if !quiesce.needs_one_instant() {
+        if !quiesce.needs_one_instant() && !quiesce.is_coordinated() {
             return self.keep_as(&live, guid);
         }
         // Most is written out while the writers still run.

@@ -187,7 +187,7 @@ impl Volume {
         let writer = store.writer();
         let reading = Reading::new(&root, &writer, &mark_path, &*self.clock)?.beside(quiesce);
         let seen = scan::walk(&root)?;
-        let before = known.zip(base);
+        let before = known.zip(base).filter(|_| !quiesce.is_coordinated());
         if before.is_some_and(|(known, _)| unchanged(known, &seen)) {
             let took = self.clock.boot().saturating_since(reading.marked).as_micros();
             self.walk_micros.store(u64::try_from(took).unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -227,7 +227,7 @@ impl Volume {
         quiesce: &dyn Quiesce,
     ) -> Result<Vec<Cached>> {
         let folder = self.path("");
-        let mut may_wait = true;
+        let mut may_wait = !quiesce.is_coordinated();
         loop {
             let (mut shared, mut later) = (Vec::new(), Vec::new());
             let mut taken = {

@@ -168,7 +168,7 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
             let looked = blocking(&inner.backend, move |backend| backend.changed(&volumes)).await;
             Event::Looked(looked.map_err(|error| error.to_string()))
         }
-        Command::Snapshot(volume) => match inner.snapshot(volume).await {
+        Command::Snapshot(volume) => match inner.snapshot(volume, None).await {
             Ok((Some(_taken), newest)) => Event::Snapshotted(volume, Ok(newest)),
             Ok((None, newest)) => {
                 let took = blocking(&inner.backend, move |backend| Ok(backend.look_took(volume)));

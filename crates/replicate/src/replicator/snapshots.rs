@@ -9,13 +9,30 @@ use tokio::sync::oneshot;
 
 use super::error::into_backend;
 use super::schedule::Event;
-use super::{Inner, ReplicateError, Turn};
+use super::{Inner, ReplicateError, Replicator, Turn};
 use crate::hooks::{Hooks, Quiesce};
 use crate::model::SnapshotInfo;
 use crate::session::blocking;
 
 /// The snapshot that was taken, if anything had changed, and the newest one then.
 pub(super) type Taken = (Option<SnapshotInfo>, Option<SnapshotInfo>);
+
+impl Replicator {
+    /// Like [`Self::snapshot_now`], but `quiesce` freezes the writers, and the hooks always run. Returns the snapshot
+    /// that has the volume's state, which is an earlier one if nothing has changed.
+    ///
+    /// # Errors
+    /// As [`Self::snapshot_now`].
+    pub async fn snapshot_with(
+        &self,
+        volume: VolumeId,
+        quiesce: Arc<dyn Quiesce>,
+    ) -> Result<Option<SnapshotInfo>, ReplicateError> {
+        let (_, newest) = self.inner.snapshot(volume, Some(quiesce)).await?;
+        self.inner.tell(Event::Noticed(volume, newest.clone()));
+        Ok(newest)
+    }
+}
 
 impl Inner {
     fn quiesce(&self, volume: VolumeId, epoch: Epoch) -> Arc<dyn Quiesce> {
@@ -30,14 +47,20 @@ impl Inner {
     }
 
     /// Takes a snapshot if anything changed, of a service that was readied for it if that is wanted.
+    /// `quiesce` replaces that of the volume's duty.
     pub(super) async fn snapshot(
         self: &Arc<Self>,
         volume: VolumeId,
+        quiesce: Option<Arc<dyn Quiesce>>,
     ) -> Result<Taken, ReplicateError> {
-        let Some(hooks) = self.hooks(volume) else { return self.snapshot_as_is(volume).await };
+        let Some(hooks) = self.hooks(volume) else {
+            return self.snapshot_as_is(volume, quiesce).await;
+        };
         self.tell(Event::Readying(volume));
         let turn = self.turn(volume, Turn::Hooks).lock_owned().await;
-        if let Some(newest) = self.unchanged(volume).await? {
+        if quiesce.is_none()
+            && let Some(newest) = self.unchanged(volume).await?
+        {
             return Ok((None, Some(newest)));
         }
         let (reply, taken) = oneshot::channel();
@@ -46,7 +69,7 @@ impl Inner {
         self.readied.spawn(async move {
             let _turn = turn;
             let result = match hooks.before().await {
-                Ok(()) => inner.snapshot_as_is(volume).await,
+                Ok(()) => inner.snapshot_as_is(volume, quiesce).await,
                 Err(why) => Err(ReplicateError::NotReadied { volume, why }),
             };
             // Who waits for the snapshot does not wait for what follows it.
@@ -74,7 +97,11 @@ impl Inner {
     }
 
     /// Takes a snapshot if anything changed, whatever the service is doing.
-    pub(super) async fn snapshot_as_is(&self, volume: VolumeId) -> Result<Taken, ReplicateError> {
+    pub(super) async fn snapshot_as_is(
+        &self,
+        volume: VolumeId,
+        quiesce: Option<Arc<dyn Quiesce>>,
+    ) -> Result<Taken, ReplicateError> {
         let turn = self.turn(volume, Turn::Snapshot);
         let _turn = turn.lock().await;
         let not_master = || ReplicateError::NotMaster(volume);
@@ -83,7 +110,7 @@ impl Inner {
             return Ok((None, self.refresh(volume).await?));
         }
         let (now, guid) = (self.clock.wall(), self.guid());
-        let quiesce = self.quiesce(volume, epoch);
+        let quiesce = quiesce.unwrap_or_else(|| self.quiesce(volume, epoch));
         let taken = blocking(&self.backend, move |backend| {
             backend.snapshot(volume, epoch, now, guid, &*quiesce)
         })

@@ -5,6 +5,7 @@ use flocker_base::{Epoch, Head, WallTime};
 use super::record::Live;
 use super::volume::{Volume, Work};
 use crate::error::{BackendError, Result};
+use crate::hooks::{Frozen, Quiesce};
 use crate::model::{Guid, Keep, SnapshotInfo};
 
 impl Volume {
@@ -14,6 +15,7 @@ impl Volume {
         epoch: Epoch,
         taken_at: WallTime,
         guid: Guid,
+        quiesce: &dyn Quiesce,
         after: Option<Head>,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
@@ -38,7 +40,9 @@ impl Volume {
         }
         info.head = Head::new(epoch, info.head.seq.0.max(after.map_or(0, |it| it.seq.0 + 1)));
         let full = self.full_name(dataset, &info);
+        let frozen = quiesce.is_coordinated().then(|| Frozen::new(quiesce));
         self.pool.gather.snapshot(full.clone()).inspect_err(|_| self.forget())?;
+        drop(frozen);
         if let Some(newest) = newest.filter(|newest| newest.head.epoch == epoch && after.is_none())
         {
             let (number, newest) = now.anywhere(&newest.guid)?;

@@ -55,6 +55,15 @@ impl<K: Key, V> Family<K, V> {
         view.annotations(self.prefix.to_owned()).filter_map(|(key, _)| K::parse(key))
     }
 
+    /// Changes whenever an entry does. It decodes nothing.
+    pub(crate) fn digest(&self, view: &MapView) -> blake3::Hash {
+        let mut hasher = blake3::Hasher::new();
+        for (key, bytes) in view.annotations(self.prefix.to_owned()) {
+            hasher.update(key.as_bytes()).update(&bytes.len().to_le_bytes()).update(bytes);
+        }
+        hasher.finalize()
+    }
+
     /// The readable entries.
     pub(crate) fn all(&self, view: &MapView) -> impl Iterator<Item = (K, V)> {
         view.annotations(self.prefix.to_owned())

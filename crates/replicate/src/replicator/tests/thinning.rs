@@ -98,6 +98,23 @@ async fn a_base_stays_until_its_replica_fails_and_a_branch_stays_for_good() {
 }
 
 #[tokio::test]
+async fn a_new_replica_gets_the_newest_snapshot_after_any_number_of_named_ones() {
+    let net = Arc::new(Net::default());
+    let folder = tempfile::tempdir().expect("a directory");
+    let backend = |name: &str| Arc::new(DirBackend::open(folder.path().join(name)).expect("dir"));
+    let master = node_on(&net, 1, backend("master"), None);
+    let replica = node_on(&net, 2, backend("replica"), None);
+    let live = master.lead(1);
+    for length in 1..12 {
+        put(&live, "note", &"a".repeat(length));
+        master.replicator.snapshot_now(V).await.expect("snapshot");
+    }
+    master.replicator.set_named([(V, master.guids())].into());
+    master.to(&replica).await.expect("sends");
+    assert_eq!(replica.guids(), master.guids());
+}
+
+#[tokio::test]
 async fn a_large_quiet_directory_keeps_the_history_that_takes_no_space() {
     let (net, disk) = (Arc::new(Net::default()), Disk::new(256));
     let backend = DirBackend::open(disk.path().join("node")).expect("dir");
