@@ -13,9 +13,13 @@ use flocker_replicate::transfer::TransferError;
 
 pub(crate) mod backup;
 pub(crate) mod compose;
+pub(crate) mod isolation;
+pub(crate) mod lifecycle;
 pub(crate) mod link;
 pub(crate) mod machine;
 pub(crate) mod messages;
+pub(crate) mod releases;
+pub(crate) mod restore_points;
 
 cfg_if::cfg_if! {
     if #[cfg(target_os = "linux")] {

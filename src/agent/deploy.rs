@@ -166,6 +166,7 @@ pub(crate) fn plan_with(
         let new = service_spec(draft, id, volume);
         let mut new = ServiceSpec { engine, instances, member, stopped, restarts, ..new };
         model::inherit_baseline(&mut new, old);
+        model::inherit_isolation(&mut new, old);
         let change = plan.put(old, new, |p| &mut p.services);
         plan.note(ChangedRecord::Service, draft.name.to_string(), change);
     }
@@ -200,7 +201,7 @@ fn rerun_jobs(plan: &mut Plan, existing: &Existing) {
 }
 
 /// Puts each service after those that it depends on, so that none sees a dependency as it was before.
-fn order_by_dependencies(services: &mut Vec<ServiceSpec>) {
+pub(crate) fn order_by_dependencies(services: &mut Vec<ServiceSpec>) {
     let mut left = std::mem::take(services);
     while !left.is_empty() {
         let names: BTreeSet<Name> = left.iter().map(|it| project::unit(it).clone()).collect();

@@ -18,6 +18,8 @@ use flocker_gossip::model::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::transfer::isolation::Mark;
+
 const BEHAVIOUR: &str = "org.flocker.behaviour";
 const BASELINE: &str = "org.flocker.baseline";
 /// The labels that hold settings, and are not the user's.
@@ -173,6 +175,14 @@ pub(crate) fn hashed(service: &ServiceSpec) -> Cow<'_, ServiceSpec> {
         });
     }
     Cow::Owned(first)
+}
+
+/// Keeps a service of an isolated copy isolated under another definition.
+pub(crate) fn inherit_isolation(new: &mut ServiceSpec, old: Option<&ServiceSpec>) {
+    let mark = old.and_then(|old| Mark::of(old.options()));
+    if let Some((options, mark)) = new.engine.options_mut().zip(mark) {
+        Mark::set(options, Some(&mark));
+    }
 }
 
 /// Gives a definition the baseline of the one that it replaces, or else none. The baseline outlasts

@@ -20,6 +20,7 @@ pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod https;
 pub(crate) mod identity;
+mod isolation;
 mod join;
 pub(crate) mod manuals;
 pub(crate) mod network;
@@ -30,6 +31,7 @@ pub(crate) mod placement;
 pub(crate) mod projects;
 pub(crate) mod recover;
 mod replace;
+mod restore_points;
 pub(crate) mod rollback;
 pub(crate) mod routes;
 mod scope;
@@ -197,7 +199,7 @@ impl Context {
     pub(super) fn client_with(&self, deadline: Duration) -> Client {
         match self.remote() {
             Some(remote) => remote::client(&remote.session, deadline),
-            None => Client::new(self.socket(), deadline),
+            None => Client::new(self.socket(), deadline).on_behalf_of(&defaults::caller()),
         }
     }
 }
@@ -300,14 +302,21 @@ pub(super) async fn volume(context: &Context, args: args::Volume) -> Result<(), 
         args::Volume::Ls(_) => {}
     }
     let client = context.client(READING);
+    if !context.json() && !context.quiet() {
+        let mut report = unless_interrupted(client.status_report(), NOTHING_CHANGED).await?;
+        let mut volumes = std::mem::take(&mut report.status.volumes);
+        context.retain_own(&mut volumes, Kind::Volume, |own| own.name.as_str()).await?;
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        let table =
+            crate::render::volumes_with(&volumes, |own| report.is_redundant(own), &context.style);
+        return output::result(&table);
+    }
     let mut list = unless_interrupted(client.volumes(), NOTHING_CHANGED).await?;
     context.retain_own(&mut list.volumes, Kind::Volume, |own| own.name.as_str()).await?;
     if context.json() {
         output::document(list)
-    } else if context.quiet() {
-        output::result(&names(list.volumes.iter().map(|volume| &volume.name)))
     } else {
-        output::result(&crate::render::volumes(&list.volumes, &context.style))
+        output::result(&names(list.volumes.iter().map(|volume| &volume.name)))
     }
 }
 

@@ -10,6 +10,7 @@ use super::tables::{finish, lines, plain};
 use super::values::{clean, of_service, span, time};
 use crate::api::{ProjectNames, ServiceState, ServiceStatus};
 use crate::style::{Mark, Style};
+use crate::transfer::isolation::{Isolated, Restrictions};
 use crate::transfer::session::{Container, Definition, Inventory, Job};
 
 /// A line of `flocker ls`.
@@ -19,13 +20,26 @@ pub(crate) struct Summary {
     /// How many services are in each state.
     services: BTreeMap<&'static str, usize>,
     directory: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolation: Option<Restrictions>,
 }
 
 impl Summary {
-    pub(crate) fn new(project: &ProjectNames, states: impl Iterator<Item = ServiceState>) -> Self {
+    pub(crate) fn new(
+        project: &ProjectNames,
+        states: impl Iterator<Item = ServiceState>,
+        copies: &[Isolated],
+    ) -> Self {
         let mut services = BTreeMap::new();
         states.for_each(|state| *services.entry(of_service(state).1).or_default() += 1);
-        Self { name: project.name.clone(), services, directory: project.directory.clone() }
+        let copy = copies.iter().find(|copy| copy.project.as_ref() == Some(&project.name));
+        let isolation = copy.map(|copy| copy.restrictions);
+        Self {
+            name: project.name.clone(),
+            services,
+            directory: project.directory.clone(),
+            isolation,
+        }
     }
 }
 
@@ -36,10 +50,11 @@ fn cell(value: Option<impl ToString>) -> String {
 pub(crate) fn projects(projects: &[Summary], style: &Style) -> String {
     let mut table = plain();
     table.set_header(["NAME", "STATUS", "DIRECTORY"]);
-    for Summary { name, services, directory } in projects {
+    for Summary { name, services, directory, isolation } in projects {
         let counts: Vec<_> =
             services.iter().map(|(state, count)| format!("{state}({count})")).collect();
-        let status = if counts.is_empty() { "down".to_owned() } else { counts.join(", ") };
+        let mut status = if counts.is_empty() { "down".to_owned() } else { counts.join(", ") };
+        status.extend(isolation.map(|restrictions| format!("; {restrictions}")));
         table.add_row([name.to_string(), status, cell(directory.as_ref())]);
     }
     finish(&table, style)
@@ -68,13 +83,17 @@ pub(crate) fn ps(services: &[ServiceStatus], inventory: &Inventory, style: &Styl
             });
             let (mark, state) = match instance.map_or(service.state, |own| own.state) {
                 _ if is_one_off => (Mark::Good, "one-off"),
+                ServiceState::Completed if definition.job.as_ref().is_some_and(|job| job.off) => {
+                    (Mark::Partly, "schedule off")
+                }
                 ServiceState::Completed if definition.job.is_some() => (Mark::Good, "scheduled"),
                 ServiceState::Completed if definition.on_demand => (Mark::Good, "on demand"),
                 state => of_service(state),
             };
+            let isolated = if definition.isolation.network { ", isolated" } else { "" };
             let row = [
                 service.name.to_string(),
-                format!("{} {state}", style.mark(mark)),
+                format!("{} {state}{isolated}", style.mark(mark)),
                 cell(container.map(|one| &one.node).or(service.node.as_ref())),
                 cell(definition.image.as_ref()),
                 cell(container.and_then(|one| one.health.as_ref())),
@@ -108,14 +127,26 @@ pub(crate) fn top(containers: &[Container], style: &Style) -> String {
     finish(&table, style)
 }
 
+pub(crate) fn isolation(copies: &[Isolated]) -> String {
+    if copies.is_empty() {
+        return "no restrictions\n".to_owned();
+    }
+    let line = |Isolated { project, restrictions }: &Isolated| {
+        let name = project.as_ref().map_or("services without a project", Name::as_str);
+        format!("{name}: {restrictions}\n")
+    };
+    copies.iter().map(line).collect()
+}
+
 pub(crate) fn jobs(jobs: &BTreeMap<Name, Job>) -> String {
     if jobs.is_empty() {
         return "no service has 'schedule' in its 'x-flocker'\n".to_owned();
     }
     let mut text = String::new();
-    for (name, Job { schedule, next, runs }) in jobs {
-        let next =
-            next.map_or_else(|| "stopped".to_owned(), |next| format!("next at {}", time(next)));
+    for (name, Job { schedule, off, next, runs }) in jobs {
+        let idle =
+            if *off { "off in this copy: see 'flocker isolation --help'" } else { "stopped" };
+        let next = next.map_or_else(|| idle.to_owned(), |next| format!("next at {}", time(next)));
         let _ = writeln!(text, "{name}  '{}'  {next}", clean(schedule));
         let mut table = plain();
         table.set_header(["SCHEDULED", "STARTED", "NODE", "TOOK", "RESULT"]);

@@ -10,12 +10,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 
+use super::isolation::Restrictions;
 use crate::api::attach::{MOST_BYTES, Said, hear};
 use crate::api::{ApiError, Duplex, ErrorCode};
 use crate::manifest::SecretValue;
 
 /// The largest document that answers a request.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
+pub(crate) const UPGRADE_HEARTBEAT: u8 = 0;
+pub(crate) const UPGRADE_ENDED: u8 = 1;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -31,6 +34,11 @@ pub(crate) enum Request {
     NodeLog { service: ServiceId, instance: Option<ServiceId>, query: LogQuery },
     /// `container` is a node and an id there. `hops` counts the agents that have passed it on.
     Enter { service: Name, container: Option<(Name, ServiceId)>, action: Action, hops: u8 },
+    /// Lifts these restrictions of one project or of all. Answered with those that remain.
+    Isolation { project: Option<Name>, lift: Restrictions },
+    /// Records that a node is being upgraded. After an empty answer the client sends [`UPGRADE_HEARTBEAT`]s and
+    /// then [`UPGRADE_ENDED`]. Without a node it only replaces the record of an interrupted upgrade.
+    Upgrade { node: Option<Name> },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,6 +72,8 @@ pub(crate) struct Definition {
     pub(crate) stopped: bool,
     pub(crate) on_demand: bool,
     pub(crate) job: Option<Job>,
+    #[serde(default)]
+    pub(crate) isolation: Restrictions,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,6 +94,9 @@ pub(crate) struct Container {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
     pub(crate) schedule: String,
+    /// Whether it belongs to a copy whose schedules are off.
+    #[serde(default)]
+    pub(crate) off: bool,
     #[serde(rename = "next_unix_ms")]
     pub(crate) next: Option<WallTime>,
     /// The newest first.

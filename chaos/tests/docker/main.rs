@@ -9,6 +9,7 @@ mod client_address;
 mod commands;
 mod containers;
 mod dockerd;
+mod drill;
 mod groups;
 mod guarded;
 mod images;

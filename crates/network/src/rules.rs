@@ -163,6 +163,16 @@ impl Rules {
         rules
     }
 
+    /// Lets a container open no connection to its node or beyond. Other containers stay within its reach.
+    pub fn isolate(&mut self, interface: &Interface) {
+        let name = &interface.name;
+        // The kernel limits the rate of ICMP errors, so only a reset always fails a connection at once.
+        self.policy.insert(0, format!("-i {name} -o uplink -p tcp -j refuse"));
+        self.policy
+            .insert(1, format!("-i {name} -o uplink -j REJECT --reject-with icmp-net-unreachable"));
+        self.ipv6.retain(|(other, _)| other != name);
+    }
+
     fn translate(&mut self, interface: &Interface, is_internal: bool) {
         let (Interface { name, address, bridge_address, bridge_gateway, .. }, mark) =
             (interface, interface.mark());
@@ -285,4 +295,24 @@ fn accept(directory: &Directory, id: ServiceId) -> impl Iterator<Item = String> 
     instances
         .chain([directory.range.service_address(id)])
         .map(|address| format!("-d {address} -j ACCEPT"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fuzzing::example::{self, WEB, address};
+
+    #[test]
+    fn an_isolated_container_is_refused_the_uplink_before_any_rule_accepts_it() {
+        let interface: Interface = serde_json::from_value(serde_json::json!({
+            "name": "c1", "index": 1, "address": address(WEB, 0), "bridge": 2,
+            "bridge_address": "172.17.0.2", "bridge_gateway": "172.17.0.1",
+        }))
+        .unwrap();
+        let internal = Rules::of(&example::directory(), &[(interface.clone(), WEB, true)], false);
+        let mut isolated = internal.clone();
+        isolated.isolate(&interface);
+        assert!(isolated.policy[1].starts_with("-i c1 -o uplink -j REJECT"));
+        assert_eq!(isolated.policy[2..], internal.policy);
+    }
 }

@@ -19,6 +19,7 @@ use crate::agent::context::capabilities::Capability;
 use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::Networks;
 use crate::agent::state::instance::{Condition, Health};
+use crate::agent::state::isolation;
 use crate::agent::state::lifecycle::{Phase, one_off};
 use crate::agent::state::network::Stage;
 
@@ -111,6 +112,7 @@ async fn follow(cx: &Arc<Context>, passed: &Notify) -> anyhow::Result<()> {
 fn list_services(cx: &Context) -> BTreeMap<ServiceId, Service> {
     let view = cx.map_view();
     let mut services = Networks::of(&view).directory(view.services().map(|it| &it.spec));
+    isolation::separate(&view, &mut services);
     for (id, service) in &mut services {
         // The clients of a member that is down must turn to another at once.
         service.is_expected = view.service(id).is_none_or(|it| {
@@ -266,7 +268,10 @@ async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
         let interfaces = attached
             .clone()
             .map(|(it, joined)| (joined.interface.clone(), it.endpoint.service, it.is_internal));
-        let next = Rules::of(&directory, &interfaces.collect::<Vec<_>>(), is_crowded);
+        let mut next = Rules::of(&directory, &interfaces.collect::<Vec<_>>(), is_crowded);
+        for (_, joined) in attached.clone().filter(|(container, _)| container.is_isolated) {
+            next.isolate(&joined.interface);
+        }
         let shims = attached.map(|(it, _)| it.shim).collect();
         let outcome = router
             .install(&next, rules.as_ref())

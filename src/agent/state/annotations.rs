@@ -1,6 +1,8 @@
 //! Every family of annotations in the map: its key, its encoding, and what happens if a value cannot be
 //! read. Nothing else reads or builds an annotation. Keys and encodings are stored, and never change.
 
+use std::collections::BTreeSet;
+
 use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::SecretName;
@@ -15,9 +17,13 @@ use super::backups;
 use super::images::ImageReport;
 use super::lifecycle::schedule;
 use super::notifications::{Failure, Receiver};
+use super::operation_records::{self, Verdict};
+use super::restore_points::RestorePoint;
+use super::releases::Release;
+use super::releases::passes::Pass;
 use crate::agent::deploy::project::history::History;
 use crate::agent::model::{self, Unreadable};
-use crate::transfer::backup::Policy;
+use crate::transfer::backup::{Policy, Upload};
 use family::{Codec, Family};
 
 macro_rules! table {
@@ -47,6 +53,10 @@ table! {
     BACKUP_RECORD: "backup/record/" (String, String) => backups::Record, JSON,
         "the next backup replaces it";
     BACKUP_POLICY: "backup/policy/" VolumeId => Policy, JSON, "all backups of the volume are kept";
+    /// The volume's part of the latest restore point for a backup.
+    BACKUP_UPLOAD: "backup/upload/" VolumeId => Upload, JSON, "the next backup replaces it";
+    /// A restore creates this volume outside the pool, before any service can ask for that.
+    BACKUP_OUTSIDE_POOL: "backup/outside-pool/" VolumeId => (), JSON, IGNORED;
     /// Set while a restore creates a volume, or changes it together with other things: `None` at first,
     /// and the id of the backup once that is in the volume.
     BACKUP_RESTORE: "backup/restore/" VolumeId => Option<String>, JSON,
@@ -57,6 +67,8 @@ table! {
     /// The id of the node on which a replaced member must start without data.
     START_EMPTY: "start-empty/" ServiceId => [u8; 16], BYTES,
         "the member keeps its data, and does not start until it is removed and deployed again";
+    /// The id of the copy that is free of a restriction, by its project and that restriction.
+    ISOLATION_LIFTED: "isolation/lifted/" (String, String) => String, TEXT, "the restriction stays";
     /// The directory with a container's notable data.
     LOCAL_DATA: "local-data/" (ServiceId, StoreId) => String, TEXT, IGNORED;
     /// All places with a container's files, separated by NUL.
@@ -69,12 +81,29 @@ table! {
     NOTIFY_FAILURE: "notify/failure/" Name => Failure, JSON, IGNORED;
     /// By receiver and alert. Each release adds kinds of alerts, so the sender skips those it does not know.
     NOTIFY_TOLD: "notify/told/" (Name, String) => serde_json::Value, JSON, "an alert may be repeated";
+    /// By the driver and its slot. A free slot is `None`.
+    OPERATION: "operation/" (StoreId, u32) => Option<operation_records::Record>, JSON,
+        "the operation is not resumed";
+    /// It applies while the slot has the record with this id.
+    OPERATION_VERDICT: "operation-verdict/" (StoreId, u32) => (u64, Verdict), JSON, IGNORED;
     PROJECT: "project/" Name => History, JSON,
         "the project cannot be deployed, because its volumes could be mistaken";
+    /// By project, and by author and slot. `None` is a free slot.
+    RESTORE_POINT: "restore-point/" (Name, String) => Option<RestorePoint>, JSON,
+        "the restore point is not listed, and keeps no snapshots";
+    /// By project, author and slot.
+    RELEASE: "release/" (Name, (StoreId, u32)) => Release, JSON, "that release does not count";
+    /// The same, and the number of the part.
+    RELEASE_PART: "release-part/" (Name, (StoreId, (u32, u32))) => Vec<u8>, BYTES, IGNORED;
+    RELEASE_PASS: "release-pass/" (Name, StoreId) => Pass, JSON, "the release may be applied again";
+    /// The services of a project that a rollback or restore has stopped, and has yet to start.
+    RELEASE_HELD: "release-held/" Name => BTreeSet<Name>, JSON, "its services stay stopped";
     SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,
         "the job does not run until it is removed and deployed again";
     /// A sealed value, by the number of the last revision that had it.
     SECRET: "secret/" (ServiceId, (u32, SecretName)) => Vec<u8>, BYTES, IGNORED;
+    /// How often an operator has set or removed a project's secret.
+    SECRET_GENERATION: "secret-generation/" SecretName => u64, TEXT, IGNORED;
     SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
     /// The revision whose check failed at its start, in little-endian order.
     UNHEALTHY: "unhealthy/" ServiceId => [u8; 8], BYTES, IGNORED;

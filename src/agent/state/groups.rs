@@ -9,6 +9,7 @@ use flocker_gossip::model::{
 };
 
 use crate::agent::deploy::project::set_of;
+use crate::agent::model;
 
 /// The members that a project records for a volume. A plain volume has none.
 pub(crate) fn members_in<'a>(
@@ -52,6 +53,7 @@ pub(crate) fn restorable(
     current: &ServiceSpec,
 ) -> Option<ServiceSpec> {
     let mut spec = earlier.clone();
+    model::inherit_isolation(&mut spec, Some(current));
     let Some(mount) = &mut spec.volume else { return Some(spec) };
     view.volume(&mount.volume).filter(|volume| volume.spec.policy.trash.is_none())?;
     let own =

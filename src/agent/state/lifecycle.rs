@@ -19,6 +19,7 @@ pub(crate) mod one_off;
 pub(crate) mod schedule;
 
 use super::instance::limits;
+use super::isolation;
 use super::readiness::{self, add_fields};
 use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::number_of;
@@ -240,15 +241,19 @@ pub(crate) fn layer_key(view: &MapView, service: &ServiceSpec) -> String {
     format!("{definition:016x}{:016x}", readiness::revision(view, service))
 }
 
-/// A service's container as it is started now.
-pub(crate) fn container(view: &MapView, service: &ServiceSpec) -> Option<ContainerSpec> {
-    let mut container = Networks::of(view).container(service)?;
+/// A service's container as it is started now, or why it must not be.
+pub(crate) fn container(
+    view: &MapView,
+    service: &ServiceSpec,
+) -> Result<Option<ContainerSpec>, String> {
+    let Some(mut container) = Networks::of(view).container(service) else { return Ok(None) };
     (container.image, container.pin) = (container.pinned_image(), None);
     let owner = container.options.network_of.as_ref().and_then(|it| view.service_named(it));
     container.options.network_of_id = owner.map(|it| it.spec.id);
     container.options.listen_within = listen_within(view, service);
     container.options.set_label(label::LAYER, Some(layer_key(view, service)));
-    Some(container)
+    isolation::confine(view, &mut container)?;
+    Ok(Some(container))
 }
 
 /// One start of a service that may exit for good.

@@ -22,6 +22,7 @@ use flocker_proxy::BackendNetwork;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
+use super::isolation;
 use super::lifecycle::one_off::is_one_off;
 use crate::agent::node::state_dir::StateDir;
 use crate::agent::routing::primaries::Primary;
@@ -61,6 +62,9 @@ pub(crate) struct Container {
     start_ticks: u64,
     pub(crate) endpoint: Endpoint,
     pub(crate) is_internal: bool,
+    /// Unlike an internal container, it does not reach its node either.
+    #[serde(default)]
+    pub(crate) is_isolated: bool,
     pub(crate) joined: Option<Joined>,
     pub(crate) stage: Stage,
     /// From when nobody waits for its closed ports.
@@ -295,6 +299,10 @@ impl ContainerNetwork for NetworkState {
                 .container
                 .iter()
                 .any(|it| it.spec.options.network_mode == Some(NetworkMode::Internal)),
+            is_isolated: launch
+                .container
+                .iter()
+                .any(|container| container.spec.options.label(isolation::LABEL).is_some()),
             joined: None,
             stage: Stage::Created,
             settles: None,

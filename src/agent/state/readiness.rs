@@ -12,7 +12,7 @@ use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::model::ServiceSpec;
 
 use super::instance::{Condition, Health};
-use crate::agent::model;
+use crate::agent::model::{self, Decode as _};
 use crate::agent::placement::instances::number_of;
 use crate::engine::{Instance, WantedAs};
 
@@ -23,8 +23,16 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(crate) fn spec_hash(view: &MapView, service: &ServiceSpec) -> WantedAs {
     let mut hasher = blake3::Hasher::new();
     add_fields(&mut hasher, service, &[]);
+    add_isolation(&mut hasher, view, service);
     let (definition, secrets) = (number_of(&hasher.finalize()), revision(view, service));
     WantedAs { definition, secrets, version: VERSION.to_owned() }
+}
+
+/// A container keeps the network that it started with, so it is outdated once its isolation is lifted.
+pub(crate) fn add_isolation(hasher: &mut blake3::Hasher, view: &MapView, service: &ServiceSpec) {
+    if super::isolation::of(view, service).network {
+        hasher.update(b"isolated");
+    }
 }
 
 /// Hashes a service's definition, except for these fields and for changes of its policy.
@@ -52,6 +60,26 @@ struct Record {
     healthy_since: Option<BootTime>,
     failures: u64,
     is_restarting: bool,
+    /// The storage and layout in the definition that this agent has started it with.
+    format: Option<VolumeFormat>,
+    /// It was started on its old storage, because a job was running.
+    has_deferred_change: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct VolumeFormat {
+    plain_directory: Option<bool>,
+    is_regrouped: bool,
+}
+
+impl VolumeFormat {
+    fn of(service: &ServiceSpec) -> Self {
+        let options = service.options();
+        Self {
+            plain_directory: options.setup().plain_directory,
+            is_regrouped: options.root_member.is_some(),
+        }
+    }
 }
 
 impl Readiness {
@@ -132,6 +160,23 @@ impl Readiness {
             let (launched, start) = (Some(wanted), Some((now, None)));
             *record = Record { launched, start, failures: record.failures, ..Record::default() };
         });
+    }
+
+    /// Follows [`Self::launched`]. A service that has deferred a change of storage restarts to make it.
+    pub(crate) fn mounted(&self, service: &ServiceSpec, has_deferred_change: bool) {
+        self.with(service.id, |record| {
+            record.format = Some(VolumeFormat::of(service));
+            record.has_deferred_change = has_deferred_change;
+            record.is_restarting |= has_deferred_change;
+        });
+    }
+
+    /// Whether its next start changes its volume's storage or layout, as far as is known.
+    pub(crate) fn is_change_due(&self, service: &ServiceSpec) -> bool {
+        self.with(service.id, |record| {
+            record.has_deferred_change
+                || record.format.as_ref().is_some_and(|format| *format != VolumeFormat::of(service))
+        })
     }
 
     /// Learns what an earlier agent started a service as.

@@ -304,6 +304,7 @@ pub(crate) fn definition(view: &MapView, service: &ServiceSpec) -> u64 {
         hasher.update(&readiness::revision(view, service).to_le_bytes());
     }
     add_fields(&mut hasher, service, &[NAME, INSTANCES]);
+    readiness::add_isolation(&mut hasher, view, service);
     number_of(&hasher.finalize())
 }
 

@@ -74,7 +74,7 @@ async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> 
         for id in running.iter().map(|one| one.service).filter(|id| is_one_off(*id)) {
             let service = view.services().map(|it| &it.spec).find(|spec| belongs_to(id, spec.id));
             let is_wanted = service.is_some_and(|spec| match id == id_of(spec.id, SCHEDULED) {
-                true => schedule::of(spec).is_some(),
+                true => schedule::of(&view, spec).is_some(),
                 false => locked(&cx.runs.one_offs.0).contains_key(&id),
             });
             if !is_wanted && stopping.insert(id) {
@@ -151,6 +151,9 @@ pub(crate) struct Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         locked(&self.cx.runs.one_offs.0).remove(&self.id);
+        if let Some((volume, _)) = self.lease {
+            self.cx.wake.for_volume(volume);
+        }
     }
 }
 

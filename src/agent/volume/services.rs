@@ -15,14 +15,14 @@ use super::one_off::quiesce::{freezer, unlisted};
 use super::{emptying, members, storage};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
-use crate::agent::service::{bundles, images, secrets, updates};
+use crate::agent::service::{bundles, gate, images, secrets, updates};
 use crate::agent::state::gate::Permit;
 use crate::agent::state::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
 use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
 
-/// The pause before a start that waits for a member's turn is tried again.
+/// The pause before a start that waits for a job or a member's turn is tried again.
 const BLOCKED_RETRY: Duration = Duration::from_millis(250);
 
 /// Ends a service at once.
@@ -130,8 +130,9 @@ pub(super) async fn start(
         return Ok(());
     };
     let started = start_as(cx, (spec, epoch), &service, folder).await;
-    if matches!(started, Err(StepError::Blocked(_))) {
-        // This is no failure: the member changes the volume when it restarts.
+    if let Err(StepError::Blocked(obstacle)) = &started {
+        // This is no failure: a job ends, and a member changes the volume when it restarts.
+        gate::note_wait(cx, &service, obstacle);
         tokio::time::sleep(BLOCKED_RETRY).await;
         return Ok(());
     }
@@ -156,8 +157,10 @@ async fn start_as(
     refuse_duplicate(cx, service, volume).await?;
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
-    let folder =
-        Box::pin(storage::change_if_chosen(cx, (spec, epoch), service)).await?.unwrap_or(folder);
+    let changed = Box::pin(storage::change_if_chosen(cx, (spec, epoch), service)).await;
+    // The job that is in the way may need this service, which can run where its data is meanwhile.
+    let is_deferred = matches!(changed, Err(StepError::Blocked(_)));
+    let folder = if is_deferred { folder } else { changed?.unwrap_or(folder) };
     Box::pin(emptying::if_requested(cx, volume, service, &folder)).await?;
     members::prepare(cx, spec, service, &folder).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
@@ -165,6 +168,7 @@ async fn start_as(
     if let Some(wanted) = launch.wanted_as.clone() {
         cx.readiness.launched(launch.service, wanted, cx.now());
     }
+    cx.readiness.mounted(service, is_deferred);
     cx.runs.begin(service.id, service);
     let stalled_at = cx.now() + STALLED_START;
     let started = cx.engine.start(&launch).await.map_err(|error| {
@@ -200,7 +204,7 @@ pub(super) fn launch(
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let wanted_as = Some(readiness::spec_hash(&view, &service));
-    let container = lifecycle::container(&view, &service);
+    let container = lifecycle::container(&view, &service).map_err(StepError::Unfit)?;
     let volume_path = service.volume.map(|mount| mount.path).unwrap_or_default();
     Ok(Launch {
         service: service.id,
@@ -244,7 +248,7 @@ async fn prepare_one(
 }
 
 /// How to hold these services of a volume still for the end of a snapshot.
-pub(super) fn quiesce(
+pub(crate) fn quiesce(
     cx: &Arc<Context>,
     volume: VolumeId,
     services: &[ServiceId],

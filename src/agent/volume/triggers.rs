@@ -13,6 +13,7 @@ use flocker_replicate::{Heads, VolumeProgress};
 use super::diff;
 use super::queue::WorkQueue;
 use crate::agent::context::Context;
+use crate::agent::state::annotations::ISOLATION_LIFTED;
 
 /// What the last pass saw.
 #[derive(Debug, Default)]
@@ -36,6 +37,9 @@ impl Triggers {
             match diff::of_maps(&self.map, &map) {
                 Some(volumes) => volumes.into_iter().for_each(|v| queue.concern(v)),
                 None => queue.concern_all(),
+            }
+            if ISOLATION_LIFTED.all(&self.map).ne(ISOLATION_LIFTED.all(&map)) {
+                queue.concern_all();
             }
             self.map = map;
         }

@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::services::{Exec, LogLines, ProcessOptions};
 use crate::cli::help;
@@ -60,6 +60,9 @@ pub(in crate::cli) enum Compose {
     /// Show a project's scheduled jobs and their last results.
     #[command(after_long_help = help::of_services("jobs"))]
     Jobs(Services),
+    /// Show or lift the restrictions of a project's isolated copy.
+    #[command(long_about = help::ISOLATION, after_long_help = help::isolation())]
+    Isolation(Isolation),
     /// Remove the services of a Compose project, and keep its volumes.
     #[command(long_about = help::DOWN, after_long_help = help::down())]
     Down(Down),
@@ -182,4 +185,26 @@ pub(in crate::cli) struct ProjectLogs {
     /// Has no effect: the names are never coloured.
     #[arg(long)]
     no_color: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Isolation {
+    /// Lift this restriction: network or schedules. May be repeated.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "RESTRICTION",
+        value_delimiter = ',',
+        hide_possible_values = true
+    )]
+    pub(in crate::cli) lift: Vec<Restriction>,
+    /// Every isolated copy in the cluster, instead of one project.
+    #[arg(long)]
+    pub(in crate::cli) all: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(in crate::cli) enum Restriction {
+    Network,
+    Schedules,
 }

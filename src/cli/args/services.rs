@@ -53,10 +53,13 @@ pub(in crate::cli) struct Deploy {
     /// Leave such data alone: create new services and volumes, and use exactly the local files.
     #[arg(long)]
     pub(in crate::cli) no_adopt: bool,
-    /// Start on clones of another project's volumes: of their newest snapshots, or of those at TIME, such as
-    /// `1h ago`. That project keeps its routes and ports.
+    /// Start on clones of another project's volumes: as they are now, or at TIME, such as `1h ago` or the name of
+    /// a restore point. That project keeps its routes and ports.
     #[arg(long, value_name = "PROJECT[@TIME]", value_parser = clone_source, conflicts_with = "adopt")]
     pub(in crate::cli) clone_from: Option<crate::api::CloneSource>,
+    /// Turn the clone's schedules off, and let its services reach only one another.
+    #[arg(long, requires = "clone_from")]
+    pub(in crate::cli) isolate: bool,
     #[command(flatten)]
     pub(in crate::cli) takeover: super::transfers::Takeover,
     /// Store your Docker logins for these images as secrets of the cluster, so that any node can pull later.
@@ -78,12 +81,18 @@ pub(in crate::cli) struct Deploy {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Rollback {
     /// The service.
-    #[arg(value_name = "SERVICE", value_parser = Spelled::service)]
-    pub(in crate::cli) service: Spelled,
-    /// The revision's number [default: the previous revision].
+    #[arg(value_name = "SERVICE", value_parser = Spelled::service, required_unless_present = "all")]
+    pub(in crate::cli) service: Option<Spelled>,
+    /// Roll the whole project back to an earlier release.
+    #[arg(long, conflicts_with_all = ["service", "list"])]
+    pub(in crate::cli) all: bool,
+    /// The number of the revision, or with --all of the release [default: the previous one].
     #[arg(long, value_name = "REVISION")]
     pub(in crate::cli) to: Option<u32>,
-    /// Also restore the volume to that revision's snapshot.
+    /// With --all, the restore point to return to. Without --data, only its release returns.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["service", "to"])]
+    pub(in crate::cli) point: Option<String>,
+    /// Also restore the data of that time.
     #[arg(long)]
     pub(in crate::cli) data: bool,
     /// Do not prompt for confirmation.

@@ -23,8 +23,8 @@ use flocker_model::{EngineKind, ImagePin};
 use super::services::show_changed;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
 use crate::api::{
-    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectReply,
-    ProjectRequest, ServiceReply, ServiceRequest, ServiceStatus,
+    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectRequest,
+    ReleaseReply, ServiceReply, ServiceRequest, ServiceStatus,
 };
 use crate::cli::args::Move;
 use crate::cli::args::projects::Files;
@@ -137,7 +137,7 @@ pub(super) async fn on_demand(
     let defaults = Deploy::augment_args(clap::Command::new("deploy")).get_matches_from(["deploy"]);
     let defaults = Deploy::from_arg_matches(&defaults)
         .map_err(|error| ApiError::internal(error.to_string()))?;
-    let (reply, _) = submit(context, &defaults, *prepared).await?;
+    let (ReleaseReply { reply, .. }, _) = submit(context, &defaults, *prepared).await?;
     if let ProjectOutcome::Deployed(changes) = &reply.outcome {
         warn(&changes.warnings);
     }
@@ -201,7 +201,9 @@ async fn deploy_project(context: &Context, args: &Deploy, prepared: Prepared) ->
         );
     }
     context.announce(&prepared.project.name)?;
-    let (reply, is_takeover) = Box::pin(submit(context, args, prepared)).await?;
+    let project = prepared.project.name.clone();
+    let (ReleaseReply { reply, release, .. }, is_takeover) =
+        Box::pin(submit(context, args, prepared)).await?;
     for note in reply.notes.iter().filter(|_| !context.quiet()) {
         output::note(&format!("note: {}", clean(note)));
     }
@@ -212,7 +214,17 @@ async fn deploy_project(context: &Context, args: &Deploy, prepared: Prepared) ->
             return Err(ApiError::internal("nothing was deployed").into());
         }
     }
-    let waiting = wait(context, reply.services.into_values().collect());
+    let waiting = async {
+        let ready = until_ready(context, reply.services.into_values().collect()).await?;
+        // Another release may have come before the wait began.
+        let names = context.names().await?.projects;
+        if release.is_some()
+            && names.iter().any(|own| own.name == project && own.release != release)
+        {
+            return Err(crate::transfer::releases::replaced(&project).into());
+        }
+        show_changed(context, ready)
+    };
     match (args.wait, is_takeover) {
         (false, _) => Ok(()),
         (true, false) => waiting.await,
@@ -225,13 +237,16 @@ async fn submit(
     context: &Context,
     args: &Deploy,
     prepared: Prepared,
-) -> Result<(ProjectReply, bool), Ended> {
+) -> Result<(ReleaseReply, bool), Ended> {
     let Prepared { mut project, mut builds, details, directory, is_partial } = prepared;
     let client = context.client(CHANGING);
     let options = takeover::options(args, details.self_named);
     let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await?;
     if is_partial {
         check_partial(context, args, (&project, &directory), found.is_found).await?;
+    }
+    if args.isolate {
+        super::isolation::request(context, &mut project).await?;
     }
     let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
     let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
@@ -260,7 +275,8 @@ async fn submit(
     let is_takeover = found.is_found || !local.is_empty();
     let directory = directory.to_string_lossy().into_owned();
     let reply = if is_takeover {
-        Box::pin(takeover::deploy(context, options, request, directory, local)).await?
+        let reply = Box::pin(takeover::deploy(context, options, request, directory, local)).await?;
+        ReleaseReply::new(reply, None)
     } else {
         send(context, &request, directory).await?
     };
@@ -295,13 +311,13 @@ async fn send(
     context: &Context,
     request: &ProjectRequest,
     directory: String,
-) -> Result<ProjectReply, ApiError> {
+) -> Result<ReleaseReply, ApiError> {
     let (limit, interrupted) =
         if request.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
     let (client, bar) = (context.client(limit).deploying_from(directory), context.bar());
     loop {
-        let reply = unless_interrupted(client.deploy_project(request), interrupted).await?;
-        let ProjectOutcome::Fetching(images) = &reply.outcome else { return Ok(reply) };
+        let reply = unless_interrupted(client.release_project(request), interrupted).await?;
+        let ProjectOutcome::Fetching(images) = &reply.reply.outcome else { return Ok(reply) };
         if !context.quiet() {
             output::note(&format!("pulling {}", clean(&images.join(", "))));
             bar.show(&format!("waiting for {} image(s)", images.len()));

@@ -41,6 +41,7 @@ pub(in crate::cli) async fn run(context: &Context, command: Compose) -> Result<(
         Compose::Top(args) => lists::top(context, &args.names).await,
         Compose::Stats { services, no_stream } => stats(context, &services.names, no_stream).await,
         Compose::Jobs(args) => lists::jobs(context, &args.names).await,
+        Compose::Isolation(args) => super::isolation::run(context, &args).await,
         Compose::Down(args) => down(context, &args).await,
         Compose::CompleteNames { words } => super::manuals::names::print(&words).await,
     }

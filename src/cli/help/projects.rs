@@ -108,3 +108,21 @@ pub(in crate::cli) fn cp() -> String {
         &[NoAgent, NotFound, Fenced, FileMissing, Busy],
     )
 }
+
+pub(in crate::cli) const ISOLATION: &str = "\
+Shows or lifts the restrictions of a copy that 'backup restore --as', 'backup restore --drill' or \
+'deploy --isolate' has made. Its schedules are off, and its services reach only one another. A \
+service with access to its node, such as the host network or Docker's socket, cannot start.
+
+After '--lift schedules', jobs run from their next time on. After '--lift network', the containers \
+restart, and can use the original's secrets on real systems. Neither can be undone.";
+
+pub(in crate::cli) fn isolation() -> String {
+    page(
+        &[
+            ("List the isolated copies:", "flocker isolation --all"),
+            ("Turn a copy's schedules on:", "flocker isolation -p drill --lift schedules"),
+        ],
+        &[NoAgent, NotFound, FileMissing],
+    )
+}

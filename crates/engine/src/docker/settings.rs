@@ -101,6 +101,13 @@ mod tests {
         Ok(serde_json::to_value(body).expect("JSON"))
     }
 
+    /// This keeps an earlier release from running an isolated copy without its restrictions.
+    #[test]
+    fn the_mark_of_an_isolated_copy_is_refused() {
+        let options = json!({"host_config": {"Isolation": {"requires-flocker-0.4": {}}}});
+        assert!(merged(options).unwrap_err().contains("requires-flocker-0.4"));
+    }
+
     #[test]
     fn without_settings_nothing_changes() {
         assert_eq!(merged(json!({})), Ok(defaults()));

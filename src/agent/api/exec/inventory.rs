@@ -13,8 +13,10 @@ use futures_util::{StreamExt as _, stream};
 use super::session;
 use crate::agent::context::Context;
 use crate::agent::model::Decode as _;
+use crate::agent::operations::lifecycle::dependencies;
 use crate::agent::routing::networks::Networks;
-use crate::agent::state::lifecycle::{self, one_off, schedule};
+use crate::agent::state::isolation;
+use crate::agent::state::lifecycle::{one_off, schedule};
 use crate::engine::{CheckState, Instance};
 use crate::transfer::session::{Container, Definition, Inventory, Request, answer};
 
@@ -55,16 +57,13 @@ fn definitions(cx: &Context, services: &[Name]) -> BTreeMap<Name, Definition> {
         let published = networks.published().filter(|(_, of, _)| of.id == spec.id);
         let published = published.map(|(.., port)| format!("{port}->{}", port.target_text()));
         let routes = view.routes().filter(|route| route.spec.service == spec.id);
-        let (options, ensemble) = (spec.options(), spec.options().ensemble());
-        let needed = options.depends_on.iter().flat_map(|it| lifecycle::named(&view, &it.service));
-        let needed =
-            needed.filter(|other| ensemble.is_none() || other.options().ensemble() != ensemble);
         Definition {
             image: spec.engine.container().map(|container| container.image.clone()),
             ports: published.chain(routes.map(|route| route.spec.key.to_string())).collect(),
-            depends_on: needed.map(|other| other.name.clone()).collect(),
+            depends_on: dependencies(&view, spec),
             stopped: spec.stopped,
-            on_demand: options.setup().on_demand,
+            on_demand: spec.options().setup().on_demand,
+            isolation: isolation::of(&view, spec),
             job: schedule::job(&view, spec, cx.clock.wall()),
         }
     };

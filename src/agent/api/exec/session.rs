@@ -20,6 +20,8 @@ use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::{find_service, require_member};
 use crate::agent::node::image_store::is_name;
 use crate::agent::operations::deployment::registry_logins;
+use crate::agent::operations::isolation;
+use crate::agent::operations::{admission, upgrade};
 use crate::agent::service::logins;
 use crate::agent::volume::one_off::{self, Slot};
 use crate::api::attach::{MOST_BYTES, Said, say};
@@ -56,6 +58,9 @@ async fn handle(cx: &Arc<Context>, stream: &mut Stream) -> Result<(), ApiError> 
         Request::InspectNode { services, processes } => {
             reply(stream, inventory::own(cx, &services, processes).await).await?;
         }
+        Request::Isolation { project, lift } => {
+            reply(stream, isolation::lift(cx, project.as_ref(), lift).await?).await?;
+        }
         Request::Pull { image, .. } if !is_name(&image) => {
             let text = format!("'{}' is not the name of an image", image.escape_debug());
             return Err(ApiError::new(ErrorCode::Usage, text));
@@ -83,7 +88,14 @@ async fn handle(cx: &Arc<Context>, stream: &mut Stream) -> Result<(), ApiError> 
             deliver(stream, |said| async move { timed_log(cx, id, query, &said).await.map(drop) })
                 .await;
         }
+        Request::Upgrade { node } => {
+            upgrade::hold(cx, node, stream).await?;
+            reply(stream, ()).await?;
+        }
         Request::Enter { service, container, action, hops } => {
+            if hops == 0 && matches!(action, Action::Run { .. }) {
+                admission::service(cx, &service).await?;
+            }
             let spec = find_service(cx, &service)?;
             let node =
                 locate(cx, &spec, (container.as_ref().map(|one| &one.0), hops), &action).await?;

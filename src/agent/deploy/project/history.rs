@@ -10,6 +10,7 @@ use super::application::Fingerprint;
 use super::mounts::Mounts;
 use crate::api::VolumeLocation;
 use crate::manifest::project::Project;
+use crate::transfer::isolation::Mark;
 
 /// A project that release 0.2 deployed last has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,9 @@ pub(crate) struct History {
     pub(crate) released: BTreeSet<Name>,
     /// The volumes that the first deployment copied files into. No bundle refills one that is emptied.
     pub(crate) copied: BTreeSet<Name>,
+    /// The mark of a copy's services. It outlasts them, as their data does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) isolation: Option<Mark>,
     /// Whether this is the history of a new clone's source.
     #[serde(skip)]
     pub(crate) is_inherited: bool,

@@ -12,6 +12,7 @@ use flocker_gossip::model::{
 
 use crate::agent::model::{self, Decode as _, Policy, Setup};
 use crate::api::{FieldChange, Setting};
+use crate::transfer::isolation::Mark;
 
 /// What is shown for a secret that has changed.
 const ANOTHER: &str = "(changed, hidden)";
@@ -55,6 +56,7 @@ pub(crate) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add_some("cpus", cpus);
         add_network(&mut lines, container);
         let mut options = container.options.clone();
+        Mark::set(&mut options, None);
         for label in model::LABELS {
             options.set_label(label, None);
         }

@@ -116,7 +116,7 @@ async fn every_node_would_start_the_image_that_one_got_under_the_same_tag() {
         cluster.up(&file("'app:latest'")).await;
         for node in &cluster.nodes {
             let container = lifecycle::container(&node.cx.map_view(), &node.service("app"));
-            assert_eq!(container.expect("a container").image, expected);
+            assert_eq!(container.expect("a container").unwrap().image, expected);
             assert!(wanted_here(&node.cx).contains_key(expected));
         }
     }

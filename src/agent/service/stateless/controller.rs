@@ -80,6 +80,7 @@ struct Target {
     of: Arc<Listed<ServiceSpec>>,
     /// What its secrets are.
     secrets: u64,
+    is_isolated: bool,
     definition: u64,
     counts: Arc<BTreeMap<StoreId, u16>>,
 }
@@ -227,8 +228,11 @@ impl Controller {
         let spec = &service.spec;
         let view = self.cx.map_view();
         let secrets = readiness::revision(&view, spec);
+        let is_isolated = state::isolation::of(&view, spec).network;
         let known = self.targets.get(&spec.id);
-        let is_same = |it: &&Target| Arc::ptr_eq(&it.of, service) && it.secrets == secrets;
+        let is_same = |it: &&Target| {
+            Arc::ptr_eq(&it.of, service) && it.secrets == secrets && it.is_isolated == is_isolated
+        };
         if let Some(known) = known.filter(is_same) {
             return (known.definition, Arc::clone(&known.counts));
         }
@@ -240,7 +244,7 @@ impl Controller {
             self.failed.remove(&spec.id);
         }
         let (of, shared) = (Arc::clone(service), Arc::clone(&counts));
-        let target = Target { of, secrets, definition, counts: shared };
+        let target = Target { of, secrets, is_isolated, definition, counts: shared };
         self.targets.insert(spec.id, target);
         (definition, counts)
     }

@@ -42,7 +42,7 @@ pub(super) async fn start(
     let view = cx.map_view();
     let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
     let one_of = Some(OneOf { service: service.id, definition: definition(&view, &service) });
-    let mut container = lifecycle::container(&view, &service);
+    let mut container = lifecycle::container(&view, &service).map_err(StepError::Unfit)?;
     if let Some(container) = &mut container {
         networks::name_replica(container, &service, id);
     }
@@ -170,4 +170,23 @@ async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
         });
     }
     ending.join_all().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+
+    #[tokio::test]
+    async fn an_instance_that_starts_while_its_node_leaves_is_stopped() {
+        let cluster = TestCluster::without_controllers(1).await;
+        cluster.deploy("services: {web: {command: [serve]}}").await;
+        let node = &cluster.nodes[0];
+        for is_leaving in [false, true] {
+            let id = ServiceId::from_bytes([is_leaving.into(); 16]);
+            node.cx.shutting_down.store(is_leaving, std::sync::atomic::Ordering::Relaxed);
+            start(&node.cx, id, node.service("web")).await.unwrap();
+            assert_eq!(node.engine.is_running(id), !is_leaving);
+        }
+    }
 }

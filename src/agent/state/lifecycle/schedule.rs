@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::model::Decode as _;
 use crate::agent::state::annotations::SCHEDULE;
+use crate::agent::state::isolation;
 use crate::manifest::schedule::ZonedSchedule;
 use crate::transfer::session::{Job, JobRun};
 
@@ -29,7 +30,7 @@ pub(crate) type Version = Option<(Epoch, u64)>;
 #[serde(default)]
 pub(crate) struct History {
     pub(crate) version: Version,
-    /// `None` while the job is stopped.
+    /// `None` while the job is stopped, or its schedule is off.
     pub(crate) schedule: Option<String>,
     /// No time up to this one is run any more.
     pub(crate) through: WallTime,
@@ -50,8 +51,12 @@ pub(crate) enum Step {
 }
 
 /// The schedule that is in force.
-pub(crate) fn of(service: &ServiceSpec) -> Option<String> {
-    service.options().policy().schedule.filter(|_| !service.stopped)
+pub(crate) fn of(view: &MapView, service: &ServiceSpec) -> Option<String> {
+    service
+        .options()
+        .policy()
+        .schedule
+        .filter(|_| !service.stopped && !isolation::of(view, service).schedules)
 }
 
 /// Whether a job with these options names a time zone.
@@ -121,12 +126,12 @@ impl History {
 pub(crate) fn job(view: &MapView, service: &ServiceSpec, now: WallTime) -> Option<Job> {
     let schedule = service.options().policy().schedule?;
     let mut history = History::of(view, service.id);
-    if history.schedule != of(service) {
-        (history.schedule, history.through) = (of(service), now);
+    if history.schedule != of(view, service) {
+        (history.schedule, history.through) = (of(view, service), now);
     }
     let next =
         history.next_after(history.through).filter(|_| History::is_readable(view, service.id));
-    Some(Job { schedule, next, runs: history.runs })
+    Some(Job { schedule, off: isolation::of(view, service).schedules, next, runs: history.runs })
 }
 
 #[cfg(test)]

@@ -23,7 +23,9 @@ use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::placement::availability;
 use crate::agent::model::Decode as _;
 use crate::agent::rpc::{self, AddedRequest};
+use crate::agent::service::gate;
 use crate::agent::state::annotations::SCHEDULE;
+use crate::agent::state::gate::Intent;
 use crate::agent::state::lifecycle::one_off::SCHEDULED;
 use crate::agent::state::lifecycle::schedule::{self, History, Step, Version};
 use crate::api::ApiError;
@@ -67,7 +69,15 @@ fn due(cx: &Arc<Context>, service: &ServiceSpec) -> Option<(Slot, History, Step)
         availability(&view, cx.me) >= Availability::Drained && cx.pinned_by(volume).is_none();
     let (history, is_moving) =
         (History::of(&view, service.id), is_drained || cx.locks.is_locked(volume));
-    let step = history.step(schedule::of(service).as_deref(), cx.clock.wall(), is_moving)?;
+    let step = history.step(schedule::of(&view, service).as_deref(), cx.clock.wall(), is_moving)?;
+    // While a change of the volume waits for other work, the time stays due.
+    let is_change_waiting = || {
+        gate::permit(cx, Intent::Restart, volume, |_| false)
+            .is_err_and(|obstacle| obstacle.is_work())
+    };
+    if matches!(step, Step::Run(_)) && is_change_waiting() {
+        return None;
+    }
     let what = format!("a run of the job {}", service.name);
     let slot = Slot::take(cx, service, (SCHEDULED..=SCHEDULED, &[]), what).ok()?;
     Some((slot, history, step))
@@ -81,7 +91,8 @@ async fn execute(slot: &Slot, mut history: History, step: Step) -> Result<(), Ap
     }
     let outcome = match step {
         Step::Reset => {
-            (history.schedule, history.through) = (schedule::of(&slot.service), cx.clock.wall());
+            history.schedule = schedule::of(&cx.map_view(), &slot.service);
+            history.through = cx.clock.wall();
             return store(slot, &mut history).await;
         }
         Step::Finish if is_running => Some(slot.exit_code(exits).await),

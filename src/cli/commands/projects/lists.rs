@@ -50,12 +50,17 @@ pub(super) async fn ls(context: &Context) -> Result<(), Ended> {
     context.require_no_project()?;
     let all = context.names().await?;
     let list = unless_interrupted(context.client(READING).services(), NOTHING_CHANGED).await?;
+    // An older agent cannot answer, and has no isolated copies.
+    let copies = match commands::isolation::list(context).await {
+        Err(error) if error.code == ErrorCode::Interrupted => return Err(error.into()),
+        answer => answer.unwrap_or_default(),
+    };
     let summaries = all.projects.iter().map(|project| {
         let own = list
             .services
             .iter()
             .filter(|one| belongs_to(&all, &project.name, Kind::Service, one.name.as_str()));
-        Summary::new(project, own.map(|service| service.state))
+        Summary::new(project, own.map(|service| service.state), &copies)
     });
     if context.json() {
         output::document(Projects { projects: summaries.collect() })
