@@ -16,6 +16,7 @@ use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::AddedRequest;
 use crate::agent::state::annotations::START_EMPTY;
 use crate::agent::state::gate::{Facts, Intent, Obstacle, Permit, may_disrupt};
+use crate::agent::state::lifecycle::one_off::belongs_to;
 use crate::agent::state::locks::VolumeLock;
 use crate::agent::state::turns::Member;
 use crate::agent::state::{ensembles, updates};
@@ -45,6 +46,8 @@ pub(super) fn facts(cx: &Context, volume: VolumeId, disrupts: impl Fn(ServiceId)
         replaced: member.filter(|it| START_EMPTY.contains(&view, &it.id)).map(|it| it.name.clone()),
         job: find(&|it| it.options().job && (cx.runs.of(it.id).is_some() || runs(it.id))),
         session: cx.runs.one_offs.on(volume),
+        is_change_due: find(&|service| runs(service.id) && cx.readiness.is_change_due(service))
+            .is_some(),
         updating: find(&|it| updates::pending(&view, it).is_some()),
         running_member: member
             .filter(|it| runs(it.id) && disrupts(it.id))
@@ -61,6 +64,44 @@ pub(crate) fn permit(
     disrupts: impl Fn(ServiceId) -> bool,
 ) -> Result<Permit, Obstacle> {
     may_disrupt(&facts(cx, volume, disrupts), intent)
+}
+
+/// Decides on a change of layout or files, without which a container cannot start. Whatever may be waiting
+/// for that start is no obstacle: a session that has no container yet, a job whose dependency is down, and a
+/// member that awaits a dependency.
+pub(crate) fn permit_for_start(
+    cx: &Context,
+    volume: VolumeId,
+    disrupts: impl Fn(ServiceId) -> bool,
+) -> Result<Permit, Obstacle> {
+    let active = cx.active_with(volume);
+    let mut running =
+        Vec::from_iter(cx.instances_of(volume).iter().map(|instance| instance.service));
+    let mut independent = cx.services_of(volume);
+    independent.retain(|service| {
+        let is_needed = |other: &&ServiceSpec| {
+            service.options().depends_on.iter().any(|dependency| dependency.service == other.name)
+        };
+        active.iter().filter(is_needed).all(|other| running.contains(&other.id))
+    });
+    running.retain(|id| disrupts(*id));
+    let mut facts =
+        facts(cx, volume, |id| disrupts(id) && active.iter().any(|service| service.id == id));
+    let job =
+        independent.iter().find(|service| service.options().job && running.contains(&service.id));
+    facts.job = job.map(|job| job.name.clone());
+    let run =
+        independent.iter().find(|service| running.iter().any(|id| belongs_to(*id, service.id)));
+    facts.session = run.map(|service| format!("a run of {}", service.name));
+    may_disrupt(&facts, Intent::ChangeVolume)
+}
+
+/// Tells the operator if a service waits for a job or a session.
+pub(crate) fn note_wait(cx: &Context, service: &ServiceSpec, obstacle: &Obstacle) {
+    if obstacle.is_work() {
+        let text = format!("{} waits to change its volume: {obstacle}", service.name);
+        cx.events.add_news(cx.clock.wall(), "service.waiting", service.name.as_str(), text);
+    }
 }
 
 /// Refuses early what is known to fail without asking other members.

@@ -249,6 +249,6 @@ async fn try_restart(
             let text = format!("the restart of {} waits: {why}", service.name);
             cx.events.add_news(cx.clock.wall(), "service.waiting", service.name.as_str(), text);
         }
-        Err(_) => {}
+        Err(obstacle) => gate::note_wait(cx, service, &obstacle),
     }
 }

@@ -83,6 +83,8 @@ pub(crate) struct Facts {
     pub(crate) job: Option<Name>,
     /// The description of a `run`, a `cp` or a scheduled run.
     pub(crate) session: Option<String>,
+    /// Whether a running service will change the volume's storage or layout when it starts again.
+    pub(crate) is_change_due: bool,
     /// A service whose update is pending.
     pub(crate) updating: Option<Name>,
     /// A running member of an ensemble that would be disrupted.
@@ -133,6 +135,10 @@ pub(crate) fn may_disrupt(facts: &Facts, intent: Intent) -> Result<Permit, Obsta
     let is_under_way =
         matches!(intent, Intent::MoveAtShutdown | Intent::ChangeVolume | Intent::Always(_));
     let restarts_member = intent == Intent::Restart && facts.claimant.is_some();
+    // The services wait while they still run, because a job may need them in order to finish.
+    let spares_jobs = stops_all
+        || intent == Intent::ChangeVolume
+        || (intent == Intent::Restart && facts.is_change_due);
     let rules = [
         (facts.stopping_node.clone().map(Obstacle::ShuttingDown), !is_under_way),
         (facts.operation.clone().map(Obstacle::Locked), stops_all || restarts_member),
@@ -141,8 +147,8 @@ pub(crate) fn may_disrupt(facts: &Facts, intent: Intent) -> Result<Permit, Obsta
             stops_all || intent == Intent::MoveAtShutdown,
         ),
         (facts.replaced.clone().map(Obstacle::Replacement), moves),
-        (facts.job.clone().map(Obstacle::Job), stops_all),
-        (facts.session.clone().map(Obstacle::Session), stops_all && intent != Intent::ForcedMove),
+        (facts.job.clone().map(Obstacle::Job), spares_jobs),
+        (facts.session.clone().map(Obstacle::Session), spares_jobs && intent != Intent::ForcedMove),
         (facts.updating.clone().map(Obstacle::Update), intent == Intent::MoveForLoad),
         (member_obstacle(facts, intent), intent.takes_turn()),
     ];
@@ -172,10 +178,14 @@ fn member_obstacle(facts: &Facts, intent: Intent) -> Option<Obstacle> {
 }
 
 impl Obstacle {
+    /// Whether it is work that ends by itself.
+    pub(crate) const fn is_work(&self) -> bool {
+        matches!(self, Self::Job(_) | Self::Session(_))
+    }
+
     /// Whether an operation waits a while for it to pass.
     pub(crate) const fn is_awaited(&self, intent: Intent) -> bool {
-        matches!(self, Self::Turn(..))
-            || (matches!(self, Self::Job(_) | Self::Session(_)) && intent.sets_data_back())
+        matches!(self, Self::Turn(..)) || (self.is_work() && intent.sets_data_back())
     }
 
     /// The error for the operator, with the way round it.

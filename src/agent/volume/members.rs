@@ -12,7 +12,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::service::{bundles, gate};
 use crate::agent::state::ensembles;
-use crate::agent::state::gate::{Intent, Obstacle, Permit};
+use crate::agent::state::gate::{Obstacle, Permit};
 use crate::engine::layout::{self, Seed, Seeded};
 use crate::task::spawn_blocking;
 
@@ -31,11 +31,10 @@ fn permit_or_restart(
     volume: VolumeId,
     disrupts: impl Fn(ServiceId) -> bool,
 ) -> Result<Permit, Obstacle> {
-    // A member that awaits a dependency takes no turn, and may be waiting for this very start.
-    let active = cx.active_with(volume);
-    let needs_turn = |id| disrupts(id) && active.iter().any(|service| service.id == id);
-    gate::permit(cx, Intent::ChangeVolume, volume, needs_turn).inspect_err(|_| {
-        if let Some(member) = ensembles::member_with(&cx.map_view(), volume) {
+    gate::permit_for_start(cx, volume, disrupts).inspect_err(|obstacle| {
+        if !obstacle.is_work()
+            && let Some(member) = ensembles::member_with(&cx.map_view(), volume)
+        {
             cx.readiness.restart(member.id);
         }
     })

@@ -8,12 +8,14 @@ use flocker_base::{Epoch, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_replicate::{BackendError, Keep, PREVIOUS_STORAGE};
 
-use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::StepError;
+use crate::agent::context::{Context, operation};
 use crate::agent::model::Decode as _;
 use crate::agent::service::gate;
+use crate::agent::state::annotations::BACKUP_OUTSIDE_POOL;
 use crate::agent::state::gate::{Intent, Permit};
+use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::state::updates;
 use crate::api::{ApiError, ErrorCode};
 use crate::manifest::Deployment;
@@ -45,7 +47,7 @@ fn chosen(cx: &Context, volume: VolumeId) -> Option<bool> {
     all.first().copied().filter(|_| all.len() == 1 && cx.backend.name() != "dir")
 }
 
-fn keep(cx: &Context, epoch: Epoch) -> Keep {
+pub(crate) fn keep(cx: &Context, epoch: Epoch) -> Keep {
     Keep {
         name: format!("{PREVIOUS_STORAGE}-unfinished"),
         epoch,
@@ -60,7 +62,8 @@ pub(super) fn create(
     volume: VolumeId,
     epoch: Epoch,
 ) -> flocker_replicate::backend::Result<()> {
-    match chosen(cx, volume) {
+    let restored = BACKUP_OUTSIDE_POOL.contains(&cx.map_view(), &volume).then_some(true);
+    match chosen(cx, volume).or(restored) {
         Some(true) => cx.backend.change_storage(volume, true, &keep(cx, epoch)),
         _ => cx.backend.create(volume),
     }
@@ -75,15 +78,17 @@ pub(super) async fn change_if_chosen(
     let (volume, backend) = (spec.id, Arc::clone(&cx.backend));
     let Some(to_plain) = chosen(cx, volume) else { return Ok(None) };
     let is_update = updates::pending(&cx.map_view(), service).is_some();
-    let Ok(permit) = gate::permit(cx, Intent::ChangeVolume, volume, |_| true) else {
-        return Ok(None);
-    };
     // Only an update stops other services.
     if (!is_update && cx.instance_of(volume).is_some())
         || spawn_blocking(move || backend.outside_pool(volume).is_some()).await? == to_plain
     {
         return Ok(None);
     }
+    let permit = match gate::permit(cx, Intent::ChangeVolume, volume, |_| true) {
+        Ok(permit) => permit,
+        Err(obstacle) if obstacle.is_work() && is_update => return Err(obstacle.into()),
+        Err(_) => return Ok(None),
+    };
     match change(cx, (spec, epoch), to_plain, &permit).await {
         // No rollback would end the attempts, so the service starts where its data is.
         Err(error) if !is_update => {
@@ -108,6 +113,8 @@ async fn change(
     let volume = spec.id;
     let lock = cx.locks.acquire(volume, format!("change the storage of {}", spec.name), cx.now());
     let lock = lock.map_err(|other| StepError::Unfit(format!("{} is in progress", other.text)))?;
+    let subject = Subject::of_volume(&cx.map_view(), &spec.name);
+    let _claim = operation::announce(cx, subject, Kind::StorageChange);
     lock.pause_reconcile();
     lock.set_step("copying the files");
     super::services::stop_all(cx, volume, permit).await?;

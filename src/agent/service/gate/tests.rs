@@ -1,11 +1,15 @@
 //! Refusals through the API, on nodes whose containers are fakes.
 
+use std::time::Duration;
+
 use tokio::sync::mpsc;
 
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
 use crate::api::{
-    ApiError, ErrorCode, Operations as _, RollbackRequest, ServiceRequest, VolumeRequest,
+    ApiError, BundleRequest, ErrorCode, Operations as _, RollbackRequest, ServiceRequest,
+    VolumeRequest,
 };
+use crate::engine::bundle;
 
 /// The members `a`, `b` and `c`. Only `a` has this command.
 fn members(command: &str) -> String {
@@ -114,4 +118,96 @@ async fn a_member_and_the_job_that_regroups_its_volume_do_not_wait_for_each_othe
     let (node, job) = cluster.running("tool").await;
     node.engine.exit(job.service, 0);
     assert!(cluster.running("a").await.1.started >= job.started);
+}
+
+#[tokio::test]
+async fn a_service_does_not_start_on_old_files_while_a_member_that_shares_them_awaits_its_turn() {
+    let cluster = TestCluster::with_containers(3).await;
+    let file = members("v1")
+        .replace("'a:/data'", "'a:/data', './conf:/conf'")
+        .replace("services: {", "services: {tool: {image: tool, volumes: ['./conf:/conf']}, ");
+    let deploy = async |content: &str| {
+        let local = tempfile::tempdir().unwrap();
+        flocker_base::durable::write_plain(&local.path().join(content), b"text", 0o600).unwrap();
+        let mut data = Vec::new();
+        bundle::pack(local.path(), bundle::Ownership::default(), &mut data).unwrap();
+        let id = bundle::identify(&data[..]).unwrap();
+        let api = &cluster.nodes[0].api;
+        api.bundle(BundleRequest::Append { id: id.clone(), offset: 0, data }).await.unwrap();
+        api.bundle(BundleRequest::Commit(id.clone())).await.unwrap();
+        let deploying = cluster.try_up_as("test", &file, |request| {
+            request.project.storage.local_files().for_each(|files| files.bundle = Some(id.clone()));
+        });
+        deploying.await.unwrap();
+    };
+    deploy("old").await;
+    cluster.settle().await;
+    let (other, sibling) = cluster.running("b").await;
+    let turn = other.cx.turns.claim(sibling.service);
+    deploy("new").await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(cluster.instances("tool").await.is_empty());
+    drop(turn);
+    cluster.settle().await;
+    assert_eq!(cluster.files("tool", "/conf"), ["new"]);
+}
+
+/// The job `task` needs `db`, and shares its volume.
+const WITH_JOB: &str = "services: {db: {image: db, volumes: ['a:/data']}, \
+    task: {image: app, volumes: ['a:/a'], depends_on: [db]}, \
+    web: {image: app, depends_on: {task: {condition: service_completed_successfully}}}}\nvolumes: {a: }";
+
+fn with_other_storage() -> String {
+    WITH_JOB.replace("{a: }", "{a: {x-flocker: {storage: dir}}}")
+}
+
+fn with_other_layout() -> String {
+    WITH_JOB.replace("'a:/data'", "'a:/data', 'b:/more'").replace("{a: }", "{a: , b: }")
+}
+
+/// Deploys a change while the job runs, and checks that it stops nothing.
+async fn change_beside_job(changed: &str) -> TestCluster {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(WITH_JOB).await;
+    let pids = async || [cluster.running("task").await.1.pid, cluster.running("db").await.1.pid];
+    let before = pids().await;
+    cluster.up(changed).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(pids().await, before);
+    assert!(cluster.nodes[0].event_kinds().await.iter().any(|kind| kind == "service.waiting"));
+    cluster
+}
+
+async fn until_replaced(cluster: &TestCluster, service: &str, pid: u32) {
+    eventually("it restarts", async || (cluster.running(service).await.1.pid != pid).then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn a_change_of_layout_waits_for_a_job() {
+    let cluster = change_beside_job(&with_other_layout()).await;
+    let (node, db) = cluster.running("db").await;
+    node.engine.exit(node.service("task").id, 0);
+    until_replaced(&cluster, "db", db.pid).await;
+}
+
+#[tokio::test]
+async fn a_change_of_layout_does_not_wait_for_a_job_that_needs_its_service() {
+    let cluster = change_beside_job(&with_other_layout()).await;
+    let (node, db) = cluster.running("db").await;
+    node.engine.crash(db.service);
+    until_replaced(&cluster, "db", db.pid).await;
+}
+
+#[tokio::test]
+async fn a_change_of_storage_waits_for_a_job_also_after_a_crash() {
+    let cluster = change_beside_job(&with_other_storage()).await;
+    let (node, job) = cluster.running("task").await;
+    node.engine.crash(node.service("db").id);
+    let (_, db) = cluster.running("db").await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(cluster.running("task").await.1.pid, job.pid);
+    assert_eq!(cluster.running("db").await.1.pid, db.pid);
+    node.engine.exit(job.service, 0);
+    until_replaced(&cluster, "db", db.pid).await;
 }

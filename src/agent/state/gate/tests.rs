@@ -90,7 +90,7 @@ fn each_intent_meets_each_obstacle() {
         ("xxxx xx.. .... ....", Intent::ForcedMove),
         ("...x .... .... ....", Intent::MoveAtShutdown),
         ("x.x. .... xxxx .xx.", Intent::Restart),
-        (".... .... xxxx x.x.", Intent::ChangeVolume),
+        (".... .xx. xxxx x.x.", Intent::ChangeVolume),
         ("xxxx .xx. xxxx x.dd", Intent::ReplaceData),
         ("x... .... xxxx x.dd", Intent::RestoreFiles),
         ("xxxx .xx. .... ....", Intent::RestoreProject),

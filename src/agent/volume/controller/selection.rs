@@ -56,7 +56,9 @@ fn stop_permit(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) 
     } else if ensembles::has_siblings(service) {
         locked(&cx.turns.granted).get(&(service.id, instance.pid)).map(|grant| grant.permit.clone())
     } else {
-        gate::permit(cx, Intent::Restart, instance.volume, |id| id == service.id).ok()
+        gate::permit(cx, Intent::Restart, instance.volume, |id| id == service.id)
+            .inspect_err(|obstacle| gate::note_wait(cx, service, obstacle))
+            .ok()
     }
 }
 

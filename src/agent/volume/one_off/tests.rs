@@ -73,3 +73,19 @@ async fn a_job_that_is_due_runs_on_one_node_and_its_result_moves_with_it() {
     assert!(status.attention.iter().any(|problem| problem.text == "job app failed: exit code 3"));
     assert_eq!(history().runs.len(), 1);
 }
+
+#[tokio::test]
+async fn a_change_of_layout_waits_for_a_run() {
+    let (cluster, service) = cluster("volumes: [/data]").await;
+    let node = cluster.master_of(service.volume_id().unwrap()).await;
+    let slot = Slot::for_command(&node.cx, &service, "run").await.unwrap();
+    slot.start_attached(None, |_| {}).await.unwrap();
+    cluster.up("services: {app: {image: app, volumes: [/data, /more]}}").await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(node.engine.is_running(slot.id) && node.engine.is_running(service.id));
+    node.engine.crash(service.id);
+    sleep(Duration::from_secs(5)).await;
+    assert!(node.engine.is_running(slot.id) && !node.engine.is_running(service.id));
+    drop(slot);
+    cluster.settle().await;
+}
