@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 pub(crate) mod backups;
 mod cluster;
+pub(crate) mod history;
 pub(crate) mod network;
 mod nodes;
 mod placement;
@@ -37,6 +38,7 @@ pub use secrets::secrets;
 pub use services::{plan, revisions, service};
 pub(crate) use summary::summary_of;
 pub use summary::{only, summary};
+pub(crate) use tables::volumes_with;
 pub use tables::{services, stats, volumes};
 
 /// What a deployment did, a record a line.

@@ -14,7 +14,9 @@ pub(crate) mod legacy;
 pub(crate) mod lifecycle;
 pub(crate) mod misplaced;
 pub(crate) mod notifications;
+mod operation_records;
 pub(crate) mod recovery;
+mod releases;
 pub(crate) mod reports;
 pub mod status;
 
@@ -70,7 +72,10 @@ impl Diagnosis {
 pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> {
     Box::pin(async move {
         let (status, diagnosis) = diagnose(&cx).await;
-        StatusReport::new(status, causes::entries(&diagnosis.problems))
+        let mut report = StatusReport::new(status, causes::entries(&diagnosis.problems));
+        report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
+        report.member_volumes = Some(ensembles::member_volumes(&cx.map_view()));
+        report
     })
 }
 
@@ -85,6 +90,8 @@ pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
     node_removal::examine(cx, &mut status, &mut found);
     lifecycle::examine(cx, &mut status, &mut found);
     examine_updates(cx, &mut found);
+    operation_records::examine(cx, &mut status, &mut found);
+    found.extend(releases::findings(cx, &view));
     misplaced::examine(cx, &mut found);
     found.extend(backups::report::findings(&view, cx.clock.wall()));
     ensembles::examine(cx, &mut status, &mut found);

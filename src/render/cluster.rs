@@ -28,7 +28,7 @@ pub(crate) fn status_with(report: &StatusReport, section: &str, style: &Style) -
     let mut text = head(status);
     attention(&mut text, report, style);
     nodes(&mut text, status, style);
-    volumes(&mut text, status, style);
+    volumes(&mut text, report, style);
     text.push_str(section);
     services(&mut text, status, style);
     if !status.routes.is_empty() {
@@ -136,18 +136,19 @@ fn node_row(node: &NodeStatus, style: &Style) -> Vec<String> {
     row
 }
 
-fn volumes(text: &mut String, status: &Status, style: &Style) {
+fn volumes(text: &mut String, report: &StatusReport, style: &Style) {
+    let status = &report.status;
     if status.volumes.is_empty() {
         return;
     }
     let _ = writeln!(text, "\n{}", style.heading("Volumes"));
     for volume in &status.volumes {
-        volume_block(text, volume, style);
+        volume_block(text, volume, report.is_redundant(volume), style);
     }
 }
 
-fn volume_block(text: &mut String, volume: &VolumeStatus, style: &Style) {
-    let (mark, state) = of_volume(volume.state, volume.is_redundant());
+fn volume_block(text: &mut String, volume: &VolumeStatus, is_redundant: bool, style: &Style) {
+    let (mark, state) = of_volume(volume.state, is_redundant);
     let _ = write!(
         text,
         "  {} {}  {state}, master {}, epoch {}",

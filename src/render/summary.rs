@@ -24,7 +24,7 @@ pub fn summary(status: &Status, style: &Style, rows: usize) -> String {
 
 pub(crate) fn summary_of(report: &StatusReport, style: &Style, rows: usize) -> String {
     let status = &report.status;
-    let counts = counts(status, style);
+    let counts = counts(report, style);
     // The head, two headings with their gaps, and the last line with its gap.
     let free = rows.max(MIN_ROWS) - counts.lines().count() - 7;
     let problems = problems(report, style, free / 6);
@@ -104,7 +104,8 @@ fn regions(status: &Status, style: &Style) -> Vec<String> {
     lines(&table, "  ").lines().map(|line| format!("{line}\n")).collect()
 }
 
-fn counts(status: &Status, style: &Style) -> String {
+fn counts(report: &StatusReport, style: &Style) -> String {
+    let status = &report.status;
     let tally = |states: &mut dyn Iterator<Item = &str>| {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         states.for_each(|state| *counts.entry(state).or_default() += 1);
@@ -112,7 +113,7 @@ fn counts(status: &Status, style: &Style) -> String {
         if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
     };
     let mut volumes = tally(&mut status.volumes.iter().map(|it| of_volume(it.state, true).1));
-    let fragile = status.volumes.iter().filter(|volume| !volume.is_redundant()).count();
+    let fragile = status.volumes.iter().filter(|volume| !report.is_redundant(volume)).count();
     if fragile > 0 {
         let _ = write!(volumes, "; {fragile} cannot fail over");
     }

@@ -87,6 +87,14 @@ pub fn stats(instances: &[InstanceStats], style: &Style) -> String {
 /// The volumes as a table.
 #[must_use]
 pub fn volumes(volumes: &[VolumeStatus], style: &Style) -> String {
+    volumes_with(volumes, VolumeStatus::is_redundant, style)
+}
+
+pub(crate) fn volumes_with(
+    volumes: &[VolumeStatus],
+    is_redundant: impl Fn(&VolumeStatus) -> bool,
+    style: &Style,
+) -> String {
     if volumes.is_empty() {
         return "no volumes; deploy some with 'flocker deploy FILE'\n".to_owned();
     }
@@ -97,7 +105,7 @@ pub fn volumes(volumes: &[VolumeStatus], style: &Style) -> String {
     }
     table.set_header(header);
     for volume in volumes {
-        let (mark, state) = of_volume(volume.state, volume.is_redundant());
+        let (mark, state) = of_volume(volume.state, is_redundant(volume));
         let mut row = vec![
             Cell::new(&volume.name),
             Cell::new(format!("{} {state}", style.mark(mark))),

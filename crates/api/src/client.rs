@@ -61,6 +61,7 @@ pub struct Client {
     dialer: Option<Arc<dyn Dialer>>,
     /// The directory that deployments of projects report.
     directory: Option<String>,
+    caller: Option<String>,
 }
 
 /// Whether a call that got no answer may be going on all the same.
@@ -74,7 +75,13 @@ impl Client {
     /// A client of the agent that listens on this socket. Each call ends within the deadline.
     #[must_use]
     pub const fn new(socket: PathBuf, deadline: Duration) -> Self {
-        Self { socket, deadline, dialer: None, directory: None }
+        Self { socket, deadline, dialer: None, directory: None, caller: None }
+    }
+
+    /// Says who sends the requests, for the history and the status.
+    #[must_use]
+    pub fn on_behalf_of(self, caller: &str) -> Self {
+        Self { caller: Some(crate::caller::printable(caller)), ..self }
     }
 
     /// Takes its connections from a dialer. The socket's path then only names the agent in errors.
@@ -105,7 +112,7 @@ impl Client {
         let report: StatusReport =
             self.call(Method::GET, "/v1/status", None::<&()>, Effect::Reads).await?;
         // An agent of release 0.3 sends only `attention`.
-        Ok(if report.problems.is_empty() { report.status.into() } else { report })
+        Ok(if report.member_volumes.is_none() { report.status.into() } else { report })
     }
 
     /// The agent's cluster. Unlike [`Self::status`], it asks no peer.
@@ -341,6 +348,9 @@ impl Client {
             .uri(path)
             .header(header::HOST, "flocker")
             .header(header::CONTENT_TYPE, "application/json");
+        if let Some(caller) = &self.caller {
+            request = request.header(crate::caller::HEADER, caller);
+        }
         if let Some(protocol) = protocol {
             request =
                 request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);

@@ -1,11 +1,11 @@
 //! Problems with a kind, a subject and a cause. Their texts are for people only.
 
-use flocker_base::Name;
+use flocker_base::{Name, VolumeId};
 use serde::{Deserialize, Serialize};
 
 mod legacy;
 
-use super::{Attention, Schema, Status};
+use super::{Attention, OperationRecord, Schema, Status, VolumeStatus};
 
 /// The cluster as seen by one node, with typed problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,11 @@ pub struct StatusReport {
     /// One for each entry of `attention`, in the same order.
     #[serde(default)]
     pub problems: Vec<Problem>,
+    /// The recorded operations. Those that are running are also in `operations`.
+    #[serde(default)]
+    pub operation_records: Vec<OperationRecord>,
+    /// The volumes of members of database clusters, which need no failover. Absent before release 0.4.
+    pub member_volumes: Option<Vec<VolumeId>>,
 }
 
 impl Schema for StatusReport {
@@ -35,7 +40,16 @@ impl StatusReport {
         Self {
             status: Status { attention: problems.iter().map(entry).collect(), ..status },
             problems,
+            operation_records: Vec::new(),
+            member_volumes: Some(Vec::new()),
         }
+    }
+
+    /// Whether a replica, or another member of its database cluster, takes over from a lost master.
+    #[must_use]
+    pub fn is_redundant(&self, volume: &VolumeStatus) -> bool {
+        volume.can_fail_over
+            || self.member_volumes.as_ref().is_some_and(|all| all.contains(&volume.id))
     }
 
     /// Each root cause with its effects.
@@ -232,6 +246,14 @@ pub enum ProblemKind {
     PendingEdit,
     /// Notifications to a receiver are failing.
     ReceiverFailing,
+    /// An operation was interrupted, and is unfinished.
+    OperationInterrupted,
+    /// A release has lost against one that was deployed at the same time.
+    ReleaseSuperseded,
+    /// A release has not taken effect on all of its services.
+    ReleaseIncomplete,
+    /// A project's latest backup does not have all volumes at one instant.
+    BackupInconsistent,
     /// Reported by another release.
     #[serde(other)]
     Unknown,

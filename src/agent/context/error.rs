@@ -88,9 +88,22 @@ pub(crate) fn of_map(error: &MapError) -> ApiError {
         MapError::Unknown { .. }
         | MapError::NotPending { .. }
         | MapError::NotQuarantined { .. } => ErrorCode::NotFound,
+        // Its own text says that nothing was changed.
+        MapError::NoRoom { .. } => return ApiError::internal(error.to_string()),
         MapError::ChangedMeanwhile { .. } | MapError::NoSuchValue { .. } => ErrorCode::Busy,
         MapError::GoesWithVolume { .. } | MapError::NameTaken { .. } => ErrorCode::Usage,
         _ => ErrorCode::Internal,
     };
     ApiError::new(code, error.to_string()).hint("nothing was changed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_says_once_that_nothing_was_changed() {
+        let error = of_map(&MapError::NoRoom { free: 0, needed: 1 });
+        assert_eq!((error.message + &error.hint).matches("nothing was changed").count(), 1);
+    }
 }

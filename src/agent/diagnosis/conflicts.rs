@@ -5,7 +5,7 @@ use flocker_base::{Name, StoreId, WallTime};
 use flocker_gossip::map::conflict::{Alarm, Conflict};
 use flocker_gossip::map::stamp::Stamp;
 use flocker_gossip::map::typed::Typed as _;
-use flocker_gossip::map::{Amendment, Edit, Kind, MapView, RecordKey};
+use flocker_gossip::map::{Amendment, Edit, Kind, Listed, MapView, RecordKey};
 use flocker_gossip::model::{
     NodeSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, VolumeSpec,
 };
@@ -85,6 +85,13 @@ async fn rename(
         Kind::SERVICE => {
             let listed = ServiceSpec::id_of(&key).and_then(|id| view.service(&id));
             let listed = listed.ok_or_else(|| unknown(&record))?;
+            if is_twin(view, listed) {
+                let text = format!(
+                    "{record} was created twice on one volume, and both would write its files"
+                );
+                return Err(ApiError::new(ErrorCode::Usage, text)
+                    .hint(format!("remove one of them: flocker service rm /{}", listed.name)));
+            }
             let wanted = ServiceSpec { name: name.clone(), ..listed.spec.clone() };
             pending_edits::amend_service(cx, &wanted, Amendment::to(listed, &wanted)).await?
         }
@@ -106,14 +113,31 @@ async fn rename(
     Ok(settled(record, text))
 }
 
+/// Whether another service on its volume was given the same name. Only that keeps the two from running at once.
+fn is_twin(view: &MapView, service: &Listed<ServiceSpec>) -> bool {
+    let name = service.written().name;
+    let mut all = service.volume_id().into_iter().flat_map(|volume| view.services_with(volume));
+    all.any(|other| other.spec.id != service.spec.id && other.written().name == name)
+}
+
+/// The command that resolves a record's claim to a name that is in use.
+fn name_remedy(view: &MapView, record: &str) -> String {
+    let service = record.strip_prefix("service/").and_then(|name| Name::new(name).ok());
+    match service.and_then(|name| view.service_named(&name)) {
+        Some(service) if is_twin(view, service) => format!("flocker service rm /{}", service.name),
+        // A node's name stays: it is the machine's.
+        _ if record.starts_with("node/") => "flocker node ls".to_owned(),
+        _ => format!("flocker conflict rename {record} NAME"),
+    }
+}
+
 /// The conflicts, quarantined records and pending edits, for the status.
 pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut say = |mut all: Vec<Finding>, list: &str| {
         if let Some(next) = all.get(MAX_LINES) {
-            let text = format!("and {} more of this kind", all.len() - MAX_LINES);
             all[MAX_LINES] =
-                Finding::warning(next.id.kind.of_cluster(), text).command(list.to_owned());
+                remainder(next.id.kind, all.len() - MAX_LINES).command(list.to_owned());
         }
         found.extend(all.into_iter().take(MAX_LINES + 1));
     };
@@ -133,9 +157,7 @@ pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
     say(list.fields.into_iter().map(field).collect(), "flocker conflict ls");
     let name = |NameConflict { record, wanted }| {
         let text = format!("{record} claims the name {wanted}, which is already in use");
-        let rename = format!("flocker conflict rename {record} NAME");
-        // A node's name stays: it is the machine's.
-        let command = if record.starts_with("node/") { "flocker node ls".into() } else { rename };
+        let command = name_remedy(view, &record);
         Finding::warning(ProblemKind::NameConflict.of_item(record), text).command(command)
     };
     say(list.names.into_iter().map(name).collect(), "flocker conflict ls");
@@ -166,7 +188,13 @@ pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
             (None, None) => "is waiting for the volume to have a master".to_owned(),
         };
         let id = ProblemKind::PendingEdit.of_node(&cx.name).item(number.to_string());
-        let found = Finding::warning(id, format!("edit {number} of {record} is not applied"));
+        let found = Finding::warning(
+            id,
+            format!(
+                "a change to {record} has not taken effect (edit {number} on node {})",
+                cx.name
+            ),
+        );
         let text = format!("edit {number} of {record} ({change}) {state}");
         Finding { text, ..found.command(format!("flocker pending drop {number}")) }
     };
@@ -206,6 +234,15 @@ fn conflicts(cx: &Context, view: &MapView) -> ConflictList {
         names: view.renamed().map(name).collect(),
         unreadable: view.unreadable().map(unreadable).collect(),
         alarms: view.alarms().iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Stands for the findings that are not listed. As an alert, it follows no others.
+fn remainder(kind: ProblemKind, count: usize) -> Finding {
+    let summary = format!("{count} more records of the placement map need attention");
+    Finding {
+        text: format!("and {count} more of this kind"),
+        ..Finding::warning(kind.of_cluster(), summary)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flocker_base::VolumeId;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ProjectSpec, ServiceSpec};
 
@@ -33,10 +34,24 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
     }
     found.extend(view.projects().flat_map(|it| undeclared(&view, &it.spec)));
     found.extend(cx.network.without_primary().into_iter().map(|name| {
-        let text =
-            format!("connections to {name} wait: not exactly one member passes its 'primary' test");
+        let text = format!(
+            "connections to {name} wait: no member passes its 'primary' test, or several do"
+        );
         Finding::warning(Kind::NoPrimary.of_item(name), text)
     }));
+}
+
+/// The volumes that do not fail over, because other members take over.
+pub(super) fn member_volumes(view: &MapView) -> Vec<VolumeId> {
+    view.services()
+        .filter(|service| {
+            service.options().ensemble().is_some() && !ensembles::was_setup(view, service)
+        })
+        .filter_map(|member| member.volume_id())
+        .filter(|id| {
+            view.volume(id).is_some_and(|volume| volume.policy.failover == Failover::Manual)
+        })
+        .collect()
 }
 
 /// A member's volume must not fail over, and status must not advise it.

@@ -140,7 +140,7 @@ pub(super) fn extension(settled: &[Settled]) -> Duration {
 
 /// Waits for a service's work in progress while new work is held, and reports the connections that this closes.
 pub(super) async fn drain(steps: &Steps<'_>, service: ServiceId) -> Result<Drained, ApiError> {
-    let before = groups_of(steps.cx, service);
+    let before = groups_of(steps.cx, service, would_end);
     let drained = await_drained(steps, service).await?;
     if let Some(text) = closing(&before, drained.tunnels_ended) {
         report(steps, "closed", &text);
@@ -154,7 +154,7 @@ fn closing(before: &[ConnectionGroup], count: usize) -> Option<String> {
         return None;
     }
     let (mut unexplained, mut reasons) = (count, Vec::new());
-    for group in before.iter().filter(|it| would_end(it)) {
+    for group in before {
         let explained = group.count.min(unexplained);
         unexplained -= explained;
         if explained > 0 {
@@ -279,7 +279,7 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
         groups.push(ConnectionGroup::new(&name, "http", all.saturating_sub(streams), requests));
         let endless = (ConnectionOutcome::Ended, "an event stream or a streaming gRPC call");
         groups.push(ConnectionGroup::new(&name, "http", streams, endless));
-        groups.extend(groups_of(cx, id));
+        groups.extend(groups_of(cx, id, |_| true));
     }
     groups.retain(|group| group.count > 0);
     groups.sort_by_key(|group| group.outcome);
@@ -287,7 +287,11 @@ pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
 }
 
 /// A service's connections outside HTTP routes.
-fn groups_of(cx: &Context, service: ServiceId) -> Vec<ConnectionGroup> {
+fn groups_of(
+    cx: &Context,
+    service: ServiceId,
+    is_wanted: fn(ConnectionStatus) -> bool,
+) -> Vec<ConnectionGroup> {
     let name = name_of(cx, service);
     let group = |(status, count): (ConnectionStatus, usize)| {
         let protocol = match status.kind {
@@ -299,14 +303,28 @@ fn groups_of(cx: &Context, service: ServiceId) -> Vec<ConnectionGroup> {
         };
         ConnectionGroup::new(&name, protocol, count, outcome(status))
     };
-    cx.proxy.connections(service).into_iter().map(group).collect()
+    cx.proxy
+        .connections(service)
+        .into_iter()
+        .filter(|(status, _)| is_wanted(*status))
+        .map(group)
+        .collect()
 }
 
-pub(super) fn would_end(group: &ConnectionGroup) -> bool {
-    group.outcome == ConnectionOutcome::Ended || group.reason == ENDED_AFTERWARDS
+/// How many connections to a volume's services a move would end.
+pub(super) fn count_ended(cx: &Context, volume: VolumeId) -> usize {
+    let of_service = |(id, _)| {
+        cx.proxy.streams(id)
+            + groups_of(cx, id, would_end).iter().map(|group| group.count).sum::<usize>()
+    };
+    timeouts(cx, volume).into_iter().map(of_service).sum()
 }
 
-const ENDED_AFTERWARDS: &str = "a request or transaction is in progress; ended afterwards";
+/// A session that cannot be carried ends too, once its request has finished.
+fn would_end(status: ConnectionStatus) -> bool {
+    outcome(status).0 == ConnectionOutcome::Ended
+        || (status.obstacle.is_some() && !matches!(status.kind, ConnectionKind::Other))
+}
 
 const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) {
     use ConnectionOutcome::{Awaited, Carried, Ended};
@@ -318,7 +336,9 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
             (Ended, "the server refuses its known password; the move needs --force")
         }
         (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
-        (_, true, Some(_)) => (Awaited, ENDED_AFTERWARDS),
+        (_, true, Some(_)) => {
+            (Awaited, "a request or transaction is in progress; ended afterwards")
+        }
         (ConnectionKind::Mysql, _, None) => {
             (Carried, "unless the server reports state such as temporary tables or locks")
         }
@@ -341,10 +361,8 @@ mod tests {
 
     #[test]
     fn closed_connections_are_explained_as_far_as_their_reasons_were_known() {
-        let before = [
-            ConnectionGroup::new("db", "postgres", 9, (ConnectionOutcome::Carried, "restorable")),
-            ConnectionGroup::new("db", "other", 2, (ConnectionOutcome::Ended, "encrypted")),
-        ];
+        let before =
+            [ConnectionGroup::new("db", "other", 2, (ConnectionOutcome::Ended, "encrypted"))];
         assert_eq!(closing(&before, 0), None);
         assert_eq!(
             closing(&before, 1).expect("a step"),

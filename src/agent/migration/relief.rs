@@ -129,10 +129,7 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         return Some(stays(why));
     }
     let (peers, now) = (headrooms(cx, &cluster).await, cx.clock.wall());
-    let ended = |unit: &Unit| -> usize {
-        let groups = connections::preview(cx, unit.volume).into_iter();
-        groups.filter(connections::would_end).map(|it| it.count).sum()
-    };
+    let ended = |unit: &Unit| connections::count_ended(cx, unit.volume);
     let mode_of = |unit: &Unit| effective_mode(mode, unit.rules.rebalance, || ended(unit));
     let offer = |least: RebalanceMode| {
         monitor.offer((&cluster, me), &peers, |unit| {

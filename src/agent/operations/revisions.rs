@@ -1,7 +1,7 @@
 //! What the API does about updates: it stores their policies, waits for their outcome, lists a service's
 //! revisions and returns to one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,17 +35,13 @@ use crate::manifest::Deployment;
 /// Time for a service to be stopped, or to be healthy after a rollback.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Before a deployment changes its services: stores their update policies, and dismisses the failures of
-/// their earlier updates. A new service needs its policy too, which tells whether it is a singleton.
-pub(super) fn prepare(
-    cx: &Context,
-    (deployment, policies): (&Deployment, &BTreeMap<Name, UpdatePolicy>),
-    planned: &[ServiceSpec],
-) -> Result<(), ApiError> {
+/// Before a deployment without a project changes its services: resets their update policies, and dismisses
+/// the failures of their earlier updates.
+pub(super) fn prepare(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
     let view = cx.map_view();
     let is_deployed = |it: &&ServiceSpec| deployment.services.iter().any(|d| d.name == *unit(it));
     let record = |service: &ServiceSpec| {
-        let policy = policies.get(unit(service)).copied().unwrap_or_default();
+        let policy = UpdatePolicy::default();
         let policy = (policy != updates::policy(&view, service.id)).then_some(policy);
         let outcome = updates::rolled_back(&view, service).map(|(update, _)| UpdateOutcome {
             update: update.id,
@@ -56,14 +52,8 @@ pub(super) fn prepare(
         (policy.is_some() || outcome.is_some())
             .then_some(Edit::PutProgress(Box::new(ServiceProgress { policy, outcome, ..empty })))
     };
-    let new = planned.iter().filter(|service| view.service(&service.id).is_none());
-    let edits: Vec<_> = view
-        .services()
-        .map(|it| &it.spec)
-        .chain(new)
-        .filter(is_deployed)
-        .filter_map(record)
-        .collect();
+    let edits: Vec<_> =
+        view.services().map(|it| &it.spec).filter(is_deployed).filter_map(record).collect();
     if edits.is_empty() { Ok(()) } else { cx.map.edit(edits).map_err(|it| of_map(&it)) }
 }
 
@@ -269,4 +259,27 @@ async fn change(cx: &Context, wanted: &ServiceSpec) -> Result<(), ApiError> {
     }
     cx.until_map(|map| map.service(&wanted.id).is_none_or(|it| it.spec == *wanted)).await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::{TestCluster, name};
+
+    #[tokio::test]
+    async fn a_rollback_says_when_it_takes_a_policy_back() {
+        let cluster = TestCluster::with_containers(1).await;
+        for (command, grace) in [("v1", 1), ("v2", 2), ("v3", 2)] {
+            let keys = format!("command: [{command}], stop_grace_period: {grace}s");
+            cluster.up(&format!("services: {{app: {{image: app, {keys}}}}}")).await;
+            cluster.settle().await;
+        }
+        for (revision, is_told) in [(2, false), (1, true)] {
+            let request = RollbackRequest { service: name("app"), to: Some(revision), data: false };
+            let done = Box::pin(rollback(&cluster.nodes[0].cx, &request, &mpsc::channel(1).0))
+                .await
+                .unwrap();
+            assert_eq!(done.text.contains("its policy"), is_told, "{}", done.text);
+        }
+    }
 }

@@ -178,7 +178,7 @@ async fn wait_until(
         for (spec, _) in left.values().filter(|(spec, _)| !spec.stopped) {
             lifecycle::check_can_start(cx, spec)?;
         }
-        let mut reasons = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
+        let (mut reasons, quoted) = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
         if goal == Goal::Updated {
             check_updates(cx, left.values().map(|(spec, _)| *spec), &mut reasons)?;
         }
@@ -209,10 +209,11 @@ async fn wait_until(
         }
         if elapsed >= within {
             for (spec, why) in left.values_mut().take(NAMED).filter(|(spec, _)| !spec.stopped) {
-                if let Some((_, last)) =
-                    last_failure(cx, spec.id).await.filter(|(_, last)| !why.contains(&last.text))
+                if let Some((_, last)) = last_failure(cx, spec.id)
+                    .await
+                    .filter(|(_, last)| quoted.get(&spec.id) != Some(&last.text))
                 {
-                    *why = format!("{why} (last failure, on {}: {})", last.node, last.text);
+                    *why = with_failure(why, &last);
                 }
             }
             return Err(late(within, left.values().map(|(spec, why)| (&spec.name, why.as_str()))));
@@ -234,13 +235,14 @@ fn late<'a>(within: Duration, left: impl Iterator<Item = (&'a Name, &'a str)> + 
     ))
 }
 
-/// What each service that is not as it is wanted waits for.
+/// What each service that is not as it is wanted waits for, and the failures that those reasons quote.
 async fn reasons<'a>(
     cx: &Context,
     wanted: impl Iterator<Item = &'a ServiceSpec>,
-) -> BTreeMap<ServiceId, String> {
+) -> (BTreeMap<ServiceId, String>, BTreeMap<ServiceId, String>) {
     let mut at: BTreeMap<StoreId, Vec<&'a ServiceSpec>> = BTreeMap::new();
     let mut reasons = BTreeMap::new();
+    let mut quoted = BTreeMap::new();
     for spec in wanted {
         match cx.phase(spec) {
             _ if spec.stopped => {}
@@ -263,8 +265,12 @@ async fn reasons<'a>(
             let names: Vec<Name> = unable.iter().map(|node| cx.name_of(*node)).collect();
             let expected =
                 ServiceSpec { stopped: spec.stopped, ..lifecycle::as_expected(cx, spec) };
-            if let Some(why) = reason_of_many(&expected, count, &names) {
-                reasons.insert(spec.id, why + &cause(cx, spec, unable.first().copied()).await);
+            if let Some(mut why) = reason_of_many(&expected, count, &names) {
+                if let Some(last) = cause(cx, spec, unable.first().copied()).await {
+                    why = with_failure(&why, &last);
+                    quoted.insert(spec.id, last.text);
+                }
+                reasons.insert(spec.id, why);
             }
             continue;
         };
@@ -279,21 +285,40 @@ async fn reasons<'a>(
         let (name, standings) = (cx.name_of(node), with(cx, node, &ids).await);
         for spec in specs {
             let why = match &standings {
-                Ok(all) => reason(spec, &name, all.iter().find(|it| it.service == spec.id)),
+                Ok(all) => {
+                    let report = all.iter().find(|report| report.service == spec.id);
+                    quoted.extend(
+                        report.and_then(relevant_failure).map(|text| (spec.id, text.to_owned())),
+                    );
+                    reason(spec, &name, report)
+                }
                 Err(error) => Some(error.message.clone()),
             };
             reasons.extend(why.map(|why| (spec.id, why)));
         }
     }
-    reasons
+    (reasons, quoted)
+}
+
+fn with_failure(reason: &str, last: &ServiceFailure) -> String {
+    format!("{reason} (last failure, on {}: {})", last.node, last.text)
+}
+
+/// The newest failure, unless the service waits for something else first.
+fn relevant_failure(report: &ServiceReport) -> Option<&str> {
+    let is_starting = report.leads && report.runs.is_none_or(|runs| runs.current && !runs.ready);
+    report.failures.first().filter(|_| is_starting).map(|failure| failure.text.as_str())
 }
 
 /// The newest failure of a stateless service on a node that gave it up, or else on this one.
-async fn cause(cx: &Context, spec: &ServiceSpec, failed_on: Option<StoreId>) -> String {
+async fn cause(
+    cx: &Context,
+    spec: &ServiceSpec,
+    failed_on: Option<StoreId>,
+) -> Option<ServiceFailure> {
     let reports = with(cx, failed_on.unwrap_or(cx.me), &[spec.id]).await.unwrap_or_default();
     let newest = reports.into_iter().flat_map(|report| report.failures).next();
-    let newest = newest.filter(|_| !spec.stopped);
-    newest.map_or_else(String::new, |it| format!(" (last failure, on {}: {})", it.node, it.text))
+    newest.filter(|_| !spec.stopped)
 }
 
 /// The newest failure of a service on any live node, and that node.
@@ -347,7 +372,7 @@ fn reason(wanted: &ServiceSpec, node: &Name, standing: Option<&ServiceReport>) -
     let Some(standing) = standing.filter(|standing| standing.known) else {
         return Some(format!("{node} has not received the definition yet"));
     };
-    let failure = standing.failures.first().map(|failure| failure.text.as_str());
+    let failure = relevant_failure(standing);
     match standing.runs {
         None if wanted.stopped => None,
         Some(_) if wanted.stopped => Some(format!("stopping on {node}")),

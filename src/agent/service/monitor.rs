@@ -161,7 +161,8 @@ async fn probe(cx: &Context, instance: &Instance, terms: &Terms, life: Life) -> 
 fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command: Command) {
     let now = cx.now();
     match command {
-        Command::Report(_) if service.stopped || service.options().job => {}
+        Command::Report(_) | Command::ReportSlow if service.stopped || service.options().job => {}
+        Command::ReportSlow => cx.events.slow_start(cx.clock.wall(), &cx.name, service),
         Command::Report(why) => cx.events.failed(cx.clock.wall(), &cx.name, service, &why),
         // A secret may have changed during the probe, which begins another update.
         Command::PassUpdate | Command::FailUpdate(_) if !is_current(cx, service, instance) => {}

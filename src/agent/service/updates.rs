@@ -21,7 +21,6 @@ mod tests;
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::StepError;
-use crate::agent::state::instance::NOT_READY_YET;
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::stateless::{definition, id_of};
 use crate::agent::state::updates::{self, Pending};
@@ -70,7 +69,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
 }
 
-/// Keeps named snapshots from being thinned out.
+/// Keeps named snapshots, and those of restore points, from being thinned out.
 pub(crate) fn keep_snapshots(cx: &Context, view: &MapView) {
     let mut kept: BTreeMap<VolumeId, Vec<_>> = BTreeMap::new();
     for (volume, _, id) in snapshot_names::all_given(view) {
@@ -80,6 +79,12 @@ pub(crate) fn keep_snapshots(cx: &Context, view: &MapView) {
         if let Some((volume, id)) = revision.spec.volume_id().zip(revision.snapshot.id()) {
             kept.entry(volume).or_default().push(id);
         }
+    }
+    let mut pins = locked(&cx.restore_points.pins);
+    // The caller's view may be older than the record that has replaced a pin.
+    pins.refresh(&cx.map_view(), cx.now());
+    for (volume, id) in pins.kept(cx.replicator.proven_time(), cx.health.space.pool()) {
+        kept.entry(volume).or_default().push(id);
     }
     cx.replicator.set_named(kept);
 }
@@ -239,8 +244,7 @@ pub(crate) fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
         };
         let instances = locked(&cx.instances).clone();
         !instances.iter().any(|it| it.service == old.id && is_ready(it))
-            && (cx.readiness.failures(old.id) > 0
-                || cx.events.failures_of(old.id).iter().any(|it| it.text != NOT_READY_YET))
+            && (cx.readiness.failures(old.id) > 0 || cx.events.has_fault(old.id))
     } else {
         !super::stateless::has_healthy_instance(cx, old.id)
     };

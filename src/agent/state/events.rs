@@ -154,7 +154,30 @@ impl EventLog {
 
     /// Adds that a service did not start or did not go on here, and why.
     pub(crate) fn failed(&self, at: WallTime, node: &Name, service: &ServiceSpec, why: &str) {
-        locked(&self.failures).add(service.id, node, at, &self.names.resolve(why));
+        self.add_failure(at, node, service, why, true);
+    }
+
+    /// Shows a slow start among a service's failures.
+    pub(crate) fn slow_start(&self, at: WallTime, node: &Name, service: &ServiceSpec) {
+        let why = "it is running but has not become ready; it may be migrating data, or be stuck";
+        self.add_failure(at, node, service, why, false);
+    }
+
+    /// Whether a service has failed here by more than a slow start.
+    pub(crate) fn has_fault(&self, service: ServiceId) -> bool {
+        locked(&self.failures).has_fault(service)
+    }
+
+    fn add_failure(
+        &self,
+        at: WallTime,
+        node: &Name,
+        service: &ServiceSpec,
+        why: &str,
+        is_fault: bool,
+    ) {
+        locked(&self.failures).add(service.id, node, at, &self.names.resolve(why)).has_fault |=
+            is_fault;
         let text = format!("{} on {node}: {why}", service.name);
         self.add_news(at, "service.failed", service.name.as_str(), text);
     }

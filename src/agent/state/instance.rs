@@ -16,10 +16,6 @@ mod tests;
 use crate::engine::{CheckState, Ended};
 use limits::Limits;
 
-/// What status says of a slow start. It does not show that the definition is broken.
-pub(crate) const NOT_READY_YET: &str =
-    "it is running but has not become ready; it may be migrating data, or be stuck";
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Health {
     #[default]
@@ -96,6 +92,8 @@ pub(crate) enum Event {
 pub(crate) enum Command {
     /// Record this as a failure of the service.
     Report(String),
+    /// Record that its start is slow, which does not show that its definition is broken.
+    ReportSlow,
     Publish(Condition),
     PassUpdate,
     FailUpdate(String),
@@ -194,7 +192,7 @@ impl Life {
             commands.extend(self.enter(Health::Unhealthy, why.clone()));
         } else if age >= limits::SLOW_START.max(terms.may_take) && !self.is_reported_slow {
             self.is_reported_slow = true;
-            commands.push(Command::Report(NOT_READY_YET.to_owned()));
+            commands.push(Command::ReportSlow);
         }
         self.condition.is_routable |= (probe.listens || terms.port_is_optional)
             && match terms.hold {

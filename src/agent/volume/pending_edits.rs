@@ -76,7 +76,7 @@ pub(crate) async fn amend_service(
     match make(cx, amendment) {
         Ok(()) => Ok(Outcome::Made),
         Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
-        Err(NotMade::Later(why)) => Err(ApiError::internal(why).hint("nothing was changed")),
+        Err(NotMade::Later(why)) => Err(ApiError::internal(why)),
     }
 }
 
@@ -100,6 +100,19 @@ pub(crate) async fn amend(
             Ok(Outcome::Waits { number, why })
         }
     }
+}
+
+/// Makes an edit now, through the volume's master if there is a volume, or returns why not. Nothing is queued.
+pub(crate) async fn amend_now(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    amendment: Amendment,
+) -> Result<(), String> {
+    let made = match volume {
+        Some(volume) => send(cx, volume, &amendment).await,
+        None => make(cx, amendment),
+    };
+    made.map_err(|(NotMade::Later(why) | NotMade::Refused(why))| why)
 }
 
 /// Answers a node that asks this one, as the volume's master, to make an edit.

@@ -22,7 +22,10 @@ impl From<Status> for StatusReport {
                 ));
             }
         }
-        Self { status, problems }
+        let members =
+            status.volumes.iter().filter(|volume| !volume.can_fail_over && volume.is_redundant());
+        let member_volumes = Some(members.map(|volume| volume.id).collect());
+        Self { status, problems, member_volumes, operation_records: Vec::new() }
     }
 }
 
@@ -66,6 +69,7 @@ impl VolumeStatus {
         "is a member of a database cluster, whose other members take over";
 
     /// Whether a replica, or another member of its database cluster, takes over from a lost master.
+    /// It reads `why_not`: prefer [`StatusReport::is_redundant`].
     #[must_use]
     pub fn is_redundant(&self) -> bool {
         self.can_fail_over

@@ -65,13 +65,30 @@ impl Alert {
         }
     }
 
-    /// What the message about its end says.
+    /// What the message about its end says. Repeated figures and advice would read as if they still applied.
     pub(super) fn resolution(&self) -> String {
         let problem = self.problem();
-        match (problem.kind, problem.subject.node) {
+        let subject = problem.subject;
+        match (problem.kind, subject.service.or(subject.volume).or(subject.node)) {
             (Kind::NodeDown, Some(node)) => format!("node {node} is no longer reported as down"),
             (Kind::NoMajority, _) => "a majority of the nodes is connected".to_owned(),
             _ if self.problem.is_none() => legacy::first_clause(&self.text).join(" "),
+            (Kind::ServiceDown, Some(service)) => {
+                format!("service {service} is no longer reported as down or unhealthy")
+            }
+            (Kind::ServiceCrashing, Some(service)) => {
+                format!("service {service} has stopped crashing")
+            }
+            (Kind::NoMaster, Some(volume)) => {
+                format!("volume {volume} is no longer without a master")
+            }
+            (Kind::RestoreIncomplete, Some(volume)) => {
+                format!("volume {volume} no longer waits for its restore")
+            }
+            (Kind::PoolLow, Some(node)) => {
+                format!("the pool of node {node} is no longer low on space")
+            }
+            (Kind::NoQuorum, _) => "enough voters are reachable".to_owned(),
             _ => self.text.clone(),
         }
     }

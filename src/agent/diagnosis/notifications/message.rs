@@ -33,7 +33,7 @@ pub(super) struct Message {
     pub(super) alert: Alert,
     pub(super) text: String,
     effects: Vec<String>,
-    command: Option<String>,
+    pub(super) command: Option<String>,
 }
 
 impl Message {
@@ -55,8 +55,14 @@ impl Message {
         effects.extend(
             (all.len() > MAX_EFFECTS).then(|| format!("and {} more", all.len() - MAX_EFFECTS)),
         );
-        // A message is read later, when a promotion may no longer be right.
-        let command = cause.command.as_deref().filter(|_| cause.id.kind != Kind::NoMaster);
+        // A message is read later, and lacks the details that a decision needs.
+        let command = match cause.id.kind {
+            Kind::NoMaster => Some("flocker status"),
+            Kind::FieldConflict | Kind::NameConflict => Some("flocker conflict ls"),
+            Kind::PendingEdit => Some("flocker pending ls"),
+            Kind::Quarantined => Some("flocker quarantine ls"),
+            _ => cause.command.as_deref(),
+        };
         let command =
             command.or((cause.text != cause.summary).then_some("flocker status")).map(line);
         let alert = Alert::new(cause, unconfirmed);

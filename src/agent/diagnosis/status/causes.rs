@@ -190,4 +190,26 @@ mod tests {
             found.iter().map(|one| (one.cause.text.as_str(), one.effects.len())).collect();
         assert_eq!(found, [("a", 2), ("x", 0), ("y", 0)]);
     }
+
+    #[test]
+    fn an_entry_for_several_volumes_has_a_reason_if_any_of_them_has_one() {
+        let overdue = |(volume, reason): (&str, &str)| Finding {
+            plural: Some(Plural::Cause("overdue for", reason.to_owned())),
+            ..Finding::warning(Kind::BackupFailing.of_volume(&name(volume)), String::new())
+        };
+        let found = entries(&group([("a", ""), ("b", ": denied")].map(overdue).into()));
+        assert_eq!(found[0].entry.text, "overdue for a, b: denied");
+    }
+
+    #[test]
+    fn a_service_that_is_down_between_its_crashes_is_one_problem() {
+        let mut sources = sources();
+        sources.reports.get_mut(&store(2)).unwrap().instances.clear();
+        let (_, mut found) = super::super::examine(&sources, BTreeMap::new());
+        let crashing = Kind::ServiceCrashing.of_service(&sources.services[0].name);
+        found.push(Finding::warning(crashing.clone(), String::new()));
+        let problem =
+            group(found).into_iter().find(|problem| problem.cause.id == crashing).unwrap();
+        assert_eq!(problem.effects[0].id.kind, Kind::ServiceDown);
+    }
 }

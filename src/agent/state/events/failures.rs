@@ -1,4 +1,4 @@
-//! The most recent failures of each service. For display only.
+//! The most recent failures of each service. Their texts are for display only.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,18 +15,33 @@ const MAX_CHARACTERS: usize = 1_000;
 
 /// The newest failures, each service's newest last.
 #[derive(Debug, Default)]
-pub(super) struct Failures(BTreeMap<ServiceId, VecDeque<ServiceFailure>>);
+pub(super) struct Failures(BTreeMap<ServiceId, Record>);
+
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    recent: VecDeque<ServiceFailure>,
+    /// Whether any was more than a slow start.
+    pub(super) has_fault: bool,
+}
 
 impl Failures {
     /// Adds one. The same again counts up the one before.
-    pub(super) fn add(&mut self, service: ServiceId, node: &Name, at: WallTime, text: &str) {
+    pub(super) fn add(
+        &mut self,
+        service: ServiceId,
+        node: &Name,
+        at: WallTime,
+        text: &str,
+    ) -> &mut Record {
         if self.0.len() >= MAX_SERVICES && !self.0.contains_key(&service) {
-            let oldest = self.0.iter().min_by_key(|(_, all)| all.back().map(|last| last.at));
+            let oldest =
+                self.0.iter().min_by_key(|(_, record)| record.recent.back().map(|last| last.at));
             if let Some(oldest) = oldest.map(|(id, _)| *id) {
                 self.0.remove(&oldest);
             }
         }
-        let all = self.0.entry(service).or_default();
+        let record = self.0.entry(service).or_default();
+        let all = &mut record.recent;
         let text: String = text.chars().take(MAX_CHARACTERS).collect();
         match all.back_mut().filter(|last| last.text == text) {
             Some(last) => (last.at, last.times) = (at, last.times.saturating_add(1)),
@@ -35,19 +50,24 @@ impl Failures {
         if all.len() > MAX_PER_SERVICE {
             all.pop_front();
         }
+        record
+    }
+
+    pub(super) fn has_fault(&self, service: ServiceId) -> bool {
+        self.0.get(&service).is_some_and(|record| record.has_fault)
     }
 
     /// The newest text of each service.
     pub(super) fn newest(&self) -> Vec<(ServiceId, String)> {
-        let newest = |(id, all): (&ServiceId, &VecDeque<ServiceFailure>)| {
-            all.back().map(|last| (*id, last.text.clone()))
+        let newest = |(id, record): (&ServiceId, &Record)| {
+            record.recent.back().map(|last| (*id, last.text.clone()))
         };
         self.0.iter().filter_map(newest).collect()
     }
 
     /// A service's, the newest first.
     pub(super) fn of(&self, service: ServiceId) -> Vec<ServiceFailure> {
-        self.0.get(&service).into_iter().flatten().rev().cloned().collect()
+        self.0.get(&service).into_iter().flat_map(|record| &record.recent).rev().cloned().collect()
     }
 }
 

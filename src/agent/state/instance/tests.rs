@@ -34,7 +34,7 @@ fn story(terms: &Terms, probe: impl Fn(u64) -> Event) -> String {
         let was_routable = life.condition.is_routable;
         for command in life.step(BootTime::from_millis(second * 1000), terms, probe(second)) {
             let word = match command {
-                Command::Report(text) if text.starts_with(NOT_READY_YET) => "slow",
+                Command::ReportSlow => "slow",
                 Command::Report(_) => continue,
                 Command::PassUpdate => "passes",
                 Command::FailUpdate(_) => "fails",

@@ -7,6 +7,7 @@ use flocker_replicate::BackendError;
 
 use super::run;
 use crate::agent::context::error::StepError;
+use crate::agent::state::backups;
 use crate::agent::state::gate::{Permit, Unconditional};
 use crate::agent::volume::reconcile::Step;
 use crate::agent::wiring::testing::{DATABASE, TestCluster, TestNode, eventually};
@@ -163,4 +164,19 @@ async fn after_a_recorded_handover_a_member_starts_only_on_the_target() {
     assert_eq!(crate::agent::volume::reconcile::next_step(&seen), Step::Rest);
     drop(silence);
     eventually("the target runs it", async || target.cx.instance_of(id)).await;
+}
+
+#[tokio::test]
+async fn no_service_starts_on_a_volume_that_awaits_its_restore() {
+    let (cluster, volume, epoch) = leaseholder().await;
+    let node = &cluster.nodes[0];
+    let service = node.service("db").id;
+    step(node, &volume, Step::Promote { epoch }).await.expect("promotes");
+    for (mark, starts) in
+        [(backups::begin_restore(volume.id), false), (backups::end_restore(volume.id), true)]
+    {
+        node.cx.map.edit_annotated(&[], &[mark]).unwrap();
+        Box::pin(run(&node.cx, &volume, Step::Start { epoch }, Some(service), None)).await.unwrap();
+        assert_eq!(node.engine.is_running(service), starts);
+    }
 }

@@ -64,3 +64,29 @@ async fn a_service_that_was_created_twice_runs_once_on_its_volume() {
     assert!(has_problem(master, ProblemKind::NameConflict).await);
     assert_eq!(master.engine.instances().await.len(), 2, "db, and one of the two");
 }
+
+#[tokio::test]
+async fn status_does_not_await_the_removed_node_of_a_member() {
+    let cluster = TestCluster::with_containers(3).await;
+    let member = "{image: db, expose: [1], volumes: [/data], x-flocker: {member-of: db}}";
+    cluster.up(&format!("services: {{a: {member}, b: {member}, c: {member}}}")).await;
+    cluster.settle().await;
+    let (master, _) = cluster.running("a").await;
+    let (other, _) = cluster.running("b").await;
+    let report = other.api.status_report().await.unwrap();
+    assert!(
+        report
+            .status
+            .volumes
+            .iter()
+            .all(|volume| !volume.can_fail_over && report.is_redundant(volume))
+    );
+
+    remove(master, other);
+    let expected = format!("member a is down because {} was removed", master.cx.name);
+    eventually("status names the removal", async || {
+        let problems = other.api.status_report().await.unwrap().problems;
+        problems.into_iter().find(|problem| problem.entry.text.starts_with(&expected))
+    })
+    .await;
+}

@@ -12,8 +12,6 @@ const MAX_EVENTS = 50;
 const MAX_CHIPS = 8;
 // With more nodes than this, each shows counts instead of its volumes.
 const MAX_DETAILED_NODES = 12;
-// The same convention as in `VolumeStatus::is_redundant`.
-const MEMBER = "whose other members take over";
 
 const lag = (replica) => (replica.lag_ms == null ? "lag unknown" : replica.lag_ms === 0 ? "in sync" : `${span(replica.lag_ms)} behind`);
 const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(byId("filter").value.toLowerCase()));
@@ -88,7 +86,7 @@ function serviceRow(service, status) {
 function volumeRow(volume, status) {
   const replica = (copy) => element("span", "item", copy.node, " ", isDown(status, copy.node) ? element("span", "bad", "down") : muted(lag(copy)));
   const replicas = volume.replicas.filter(({ node }) => node !== volume.master).map(replica);
-  const level = volume.why_not?.endsWith(MEMBER) ? "muted" : "warn";
+  const level = status.member_volumes?.includes(volume.id) ? "muted" : "warn";
   const failover = volume.can_fail_over ? "yes" : element("span", level, "no", volume.why_not && `: ${volume.why_not}`);
   const name = link("snapshots", volume, { member: volume.member });
   return [name, mark(volume.state), volume.master ?? "none", replicas.length > 0 ? replicas : "none", failover, lastBackup(volume)];

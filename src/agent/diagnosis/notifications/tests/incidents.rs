@@ -314,3 +314,13 @@ async fn an_unreadable_value_is_an_alert() {
     let sent = alerts(cx).await;
     assert!(sent.len() == 1 && sent[0]["kind"] == "unreadable", "{sent:?}");
 }
+
+#[test]
+fn a_message_advises_no_blind_decision_and_its_end_repeats_no_advice() {
+    let firing = |finding| Message::firing(&group(vec![finding])[0], None);
+    let edit = Finding::warning(Kind::PendingEdit.of_item("1"), "waits".to_owned());
+    let message = firing(edit.command("flocker pending drop 1".to_owned()));
+    assert_eq!(message.command.as_deref(), Some("flocker pending ls"));
+    let pool = Finding::warning(Kind::PoolLow.of_node(&name("a")), "grow it".to_owned());
+    assert_eq!(firing(pool).alert.resolution(), "the pool of node a is no longer low on space");
+}
