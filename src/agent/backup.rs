@@ -4,10 +4,14 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `scheduler` | starts the jobs that are due |
-//! | `job` | runs one while this node is the writer, and records its result |
+//! | `point` | takes a project's restore point, which the volumes' masters then upload |
+//! | `job` | runs a job while this node is the writer, and records its result |
 //! | `volume`, `definitions`, `upkeep` | what the jobs do, and reading their backups |
 //! | `locks` | removes those of killed processes |
-//! | `layout` | the stored format (pure) |
+//! | `layout`, `saved` | the stored format: tags, and definitions (pure) |
+//! | `archive` | finds backups in a location |
+//! | `choice` | which of them make up one state of a project |
+//! | `plan` | what a restore of those changes (pure); `operations/transfer/backups` runs it |
 //! | `source`, `digest` | a snapshot as restic reads it; what is recorded to verify it |
 
 use std::io;
@@ -21,12 +25,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
+pub(crate) mod archive;
+pub(crate) mod choice;
 pub(crate) mod definitions;
 mod digest;
 pub(crate) mod job;
 pub(crate) mod layout;
 mod locks;
 pub(crate) mod plan;
+pub(crate) mod point;
 pub(crate) mod saved;
 mod scheduler;
 mod source;

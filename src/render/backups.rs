@@ -77,9 +77,10 @@ pub(crate) fn list(list: &BackupList, style: &Style) -> String {
     if list.backups.is_empty() {
         return "no backups of volumes\n".to_owned();
     }
-    let (mut table, columns) = (plain(), if style.wide { 8 } else { 6 });
+    let (mut table, columns) = (plain(), if style.wide { 9 } else { 7 });
     table.set_header(
-        &["VOLUME", "PROJECT", "TIME", "FILES", "SIZE", "DIGEST", "REPOSITORY", "ID"][..columns],
+        &["VOLUME", "PROJECT", "TIME", "FILES", "SIZE", "DIGEST", "POINT", "REPOSITORY", "ID"]
+            [..columns],
     );
     for backup in &list.backups {
         let digest = backup
@@ -93,16 +94,33 @@ pub(crate) fn list(list: &BackupList, style: &Style) -> String {
             backup.files.to_string(),
             bytes(backup.bytes),
             digest.to_owned(),
+            backup.origin.point.as_deref().map_or_else(|| "-".to_owned(), clean),
             clean(&backup.repository),
             format!("{:.8}", clean(&backup.id)),
         ];
         table.add_row(&cells[..columns]);
     }
-    finish(&table, style)
+    let notes = list.backups.iter().filter_map(|backup| {
+        let why = clean(backup.origin.inconsistency.as_ref()?);
+        Some(format!(
+            "{} is not from one instant: volume {}: {why}\n",
+            clean(backup.name()),
+            subject(backup.volume.as_ref())
+        ))
+    });
+    finish(&table, style) + &String::from_iter(notes)
 }
 
 pub(crate) fn restored(done: &Restored, style: &Style) -> String {
     let mut table = plain();
+    for point in &done.points {
+        let mut parts = Vec::from_iter(
+            point.name.as_ref().map(|name| format!("restore point {}", clean(name))),
+        );
+        parts.extend(point.release.map(|number| format!("release {number}")));
+        parts.push(if point.consistent { "one instant" } else { "not one instant" }.to_owned());
+        table.add_row(["project".to_owned(), point.project.to_string(), parts.join(", ")]);
+    }
     for item in &done.items {
         let words = match item.action {
             Action::Create => ["restored", "to restore"],
@@ -115,7 +133,7 @@ pub(crate) fn restored(done: &Restored, style: &Style) -> String {
         if is_volume && item.backup.is_none() && item.action == Action::Create {
             text += " empty";
         } else if item.kind == "service"
-            && done.stopped.iter().any(|name| name.as_str() == item.name)
+            && done.stopped.iter().chain(&done.unisolated).any(|name| name.as_str() == item.name)
         {
             text += ", stopped";
         }

@@ -2,21 +2,32 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use flocker_base::WallTime;
 use serde::{Deserialize, Serialize};
 
-use super::Call;
+/// The suffix and the hours of each unit.
+const UNITS: [(&str, u64); 6] =
+    [("", 0), ("h", 1), ("d", 24), ("w", 7 * 24), ("m", 31 * 24), ("y", 366 * 24)];
+/// The end of the year 9999, after which a time has no date.
+const LAST_SECOND: u64 = 253_402_300_799;
 
-/// The suffix, restic's option and the hours of each unit.
-const UNITS: [(&str, &str, u64); 6] = [
-    ("", "keep-last", 0),
-    ("h", "keep-hourly", 1),
-    ("d", "keep-daily", 24),
-    ("w", "keep-weekly", 7 * 24),
-    ("m", "keep-monthly", 31 * 24),
-    ("y", "keep-yearly", 366 * 24),
-];
+/// Names the period of a unit that contains a time, in UTC. `None` if each backup counts.
+fn period(suffix: &str, at: WallTime) -> Option<String> {
+    let seconds = (at.as_millis() / 1000).min(LAST_SECOND);
+    let pattern = match suffix {
+        "h" => "YYYY-MM-DDTHH",
+        "d" => "YYYY-MM-DD",
+        "m" => "YYYY-MM",
+        "y" => "YYYY",
+        // Weeks begin on Monday, and day 0 was a Thursday.
+        "w" => return Some(((seconds / 86_400 + 3) / 7).to_string()),
+        _ => return None,
+    };
+    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+    Some(humantime::format_rfc3339_seconds(time).to_string()[..pattern.len()].to_owned())
+}
 
 /// The number of backups for each unit. Without any, all are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,18 +37,24 @@ impl Keep {
     pub(crate) const DEFAULT: Self = Self([3, 0, 7, 4, 6, 0]);
     pub(crate) const ALL: Self = Self([0; 6]);
 
-    fn counts(self) -> impl Iterator<Item = (u16, (&'static str, &'static str, u64))> {
+    fn counts(self) -> impl Iterator<Item = (u16, (&'static str, u64))> {
         self.0.into_iter().zip(UNITS).filter(|(count, _)| *count > 0)
     }
 
-    /// Keeps `extra` more backups of each unit that is in use.
-    pub(crate) fn plus(self, extra: usize) -> Self {
-        let extra = u16::try_from(extra).unwrap_or(u16::MAX);
-        Self(self.0.map(|count| if count == 0 { 0 } else { count.saturating_add(extra) }))
-    }
-
-    pub(crate) fn apply(self, forget: Call) -> Call {
-        self.counts().fold(forget, |call, (count, (_, option, _))| call.option(option, [count]))
+    /// The backups to keep, given all in the order in which they were made: the last of each period,
+    /// and the oldest while a unit has periods to spare. Some may be listed twice.
+    pub(crate) fn select<T>(self, all: &[T], time: impl Fn(&T) -> WallTime) -> Vec<&T> {
+        if self == Self::ALL {
+            return all.iter().collect();
+        }
+        let mut kept = Vec::new();
+        for (count, (suffix, _)) in self.counts() {
+            let period = |backup: &T| period(suffix, time(backup));
+            let periods = all.chunk_by(|a, b| period(a).is_some() && period(a) == period(b));
+            let last_of_each = periods.rev().filter_map(<[T]>::last);
+            kept.extend(last_of_each.chain(all.first()).take(count.into()));
+        }
+        kept
     }
 
     /// How far the kept backups reach back, if one is made in each period.

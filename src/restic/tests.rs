@@ -98,9 +98,7 @@ fn a_retention_policy_never_keeps_nothing() {
     for bad in ["", "0", "0d", "7d,1d", "7x", "all,1", "70000"] {
         assert!(bad.parse::<Keep>().is_err(), "{bad}");
     }
-    assert_eq!(Keep::DEFAULT.plus(2).to_string(), "5,9d,6w,8m");
     let (keep, day) = ("2,1w".parse::<Keep>().unwrap(), Duration::from_secs(86_400));
-    assert_eq!(keep.apply(Call::new("forget")).options, ["--keep-last=2", "--keep-weekly=1"]);
     assert_eq!([day, 10 * day].map(|period| keep.reach(period)), [14 * day, 30 * day]);
 }
 
@@ -138,4 +136,23 @@ fn a_backup_with_unreadable_files_is_a_failure() {
         output.finish(Ok(3), "", str::to_owned),
         Err(ResticError::Partial("read a: I/O error".into()))
     );
+}
+
+#[test]
+fn retention_keeps_the_last_backup_of_each_calendar_period() {
+    // Days since 1970. Day 4 was a Monday.
+    let days = [0, 3, 4, 30, 31, 364, 365, 366];
+    let time = |day: &u64| flocker_base::WallTime::from_millis(day * 86_400_000);
+    for (policy, expected) in [
+        ("all", &days[..]),
+        ("2", &[366, 365]),
+        ("1h,2d", &[366, 366, 365]),
+        ("4w", &[366, 31, 4, 3]),
+        ("4m", &[366, 364, 31, 30]),
+        ("5y", &[366, 364, 0]),
+    ] {
+        let kept = policy.parse::<Keep>().unwrap().select(&days, time);
+        assert_eq!(kept, Vec::from_iter(expected), "{policy}");
+    }
+    assert_eq!("1d".parse::<Keep>().unwrap().select(&[1, 9000, 2], time), [&2]);
 }

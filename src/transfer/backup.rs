@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flocker_base::{Name, VolumeId, WallTime};
+use flocker_replicate::Guid;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Schema;
 use crate::restic::{Access, Credentials, Keep, Key, Location};
+use crate::transfer::isolation::Restrictions;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum BackupRequest {
@@ -33,6 +35,8 @@ pub(crate) enum BackupRequest {
     },
     /// Returns [`Restored`].
     Restore(Restore),
+    /// The same. An older agent refuses this, where it would ignore `leaves_stopped`.
+    RestoreStopped(Restore),
 }
 
 /// What is not given stays as it is.
@@ -96,6 +100,12 @@ pub(crate) struct Restore {
     pub(crate) is_plan: bool,
     pub(crate) may_replace: bool,
     pub(crate) ignores_placement: bool,
+    #[serde(default)]
+    pub(crate) leaves_stopped: bool,
+    #[serde(default)]
+    pub(crate) is_drill: bool,
+    #[serde(default)]
+    pub(crate) isolation: Restrictions,
 }
 
 /// For one node. The volume `None` stands for the cluster's definitions.
@@ -123,6 +133,35 @@ pub(crate) enum BackupCommand {
     },
     /// Adds the images and deployed files of these snapshots to the node's.
     Load(Access, Attachments),
+    /// Returns the [`Backup`] of a volume's part of a restore point.
+    Upload(VolumeId, Upload),
+}
+
+/// A volume's part of a restore point, which its master is to back up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Upload {
+    /// When backups were switched on. It is void under later settings.
+    pub(crate) since: WallTime,
+    pub(crate) taken: WallTime,
+    /// `None` if the volume had no master then.
+    pub(crate) snapshot: Option<Guid>,
+    pub(crate) origin: Origin,
+}
+
+/// What ties a volume's backup to the rest of its project. Release 0.3 recorded none of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Origin {
+    /// The name of the restore point.
+    pub(crate) point: Option<String>,
+    /// Why this volume is not from the point's common instant.
+    pub(crate) inconsistency: Option<String>,
+    pub(crate) release: Option<u32>,
+    /// A hash of the project's services.
+    pub(crate) services_digest: Option<String>,
+    /// The time of the saved definitions, if those were up to date.
+    #[serde(rename = "definitions_unix_ms")]
+    pub(crate) definitions: Option<WallTime>,
 }
 
 /// The restic snapshots that hold what definitions refer to.
@@ -153,6 +192,23 @@ pub(crate) struct Backup {
     pub(crate) content_digest: Option<String>,
     /// A hash of the images and mounts of the services that used the volume.
     pub(crate) used_by: String,
+    /// Whether the volume was a plain directory outside its node's pool.
+    #[serde(default)]
+    pub(crate) is_outside_pool: bool,
+    #[serde(flatten)]
+    pub(crate) origin: Origin,
+}
+
+impl Backup {
+    /// What `--at` calls it: the name of its restore point, or else its short id.
+    pub(crate) fn name(&self) -> &str {
+        self.origin.point.as_deref().unwrap_or_else(|| short_id(&self.id))
+    }
+}
+
+/// The id of a snapshot as restic shows it.
+pub(crate) fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -184,6 +240,25 @@ pub(crate) struct Restored {
     pub(crate) items: Vec<RestoredItem>,
     /// The services that stay stopped, because the backup lacks their data.
     pub(crate) stopped: Vec<Name>,
+    /// The services of a copy that stay stopped, because they cannot be isolated.
+    #[serde(default)]
+    pub(crate) unisolated: Vec<Name>,
+    /// The volumes that should have had a backup.
+    #[serde(default)]
+    pub(crate) missing: Vec<Name>,
+    #[serde(default)]
+    pub(crate) points: Vec<RestoredPoint>,
+}
+
+/// The state to which a project returns.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RestoredPoint {
+    pub(crate) project: Name,
+    /// `None` unless all volumes come from one restore point.
+    pub(crate) name: Option<String>,
+    pub(crate) release: Option<u32>,
+    /// Whether all volumes are from one instant.
+    pub(crate) consistent: bool,
 }
 
 impl Schema for Restored {
@@ -192,7 +267,7 @@ impl Schema for Restored {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RestoredItem {
-    /// `volume`, `path`, `service`, `secret`, `route` or `image`.
+    /// `volume`, `path`, `service`, `secret`, `route`, `image`, `receiver` or `network`.
     pub(crate) kind: String,
     pub(crate) name: String,
     pub(crate) action: Action,

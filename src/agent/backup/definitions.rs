@@ -6,6 +6,8 @@ use std::fs;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use data_encoding::BASE64;
+use flocker_base::WallTime;
 use flocker_gossip::model::{BundleId, ContainerSpec, ImagePin};
 use futures_util::{StreamExt as _, stream};
 use tempfile::TempDir;
@@ -15,16 +17,19 @@ use super::layout::{self, Snapshot, Summary};
 use super::local;
 use super::locks::locking;
 use crate::agent::api_token::TokenId;
-use crate::agent::context::Context;
 use crate::agent::backup::saved::{
-    Definitions, Repository, SavedProject, SavedService, SavedVolume, volume_owner,
+    Definitions, Repository, SavedProject, SavedReceiver, SavedService, SavedVolume, is_job,
+    volume_owner,
 };
+use crate::agent::context::Context;
 use crate::agent::service::{bundles, images};
+use crate::agent::state::annotations::{NETWORK_RANGE, NOTIFY_RECEIVER, SCHEDULE};
 use crate::agent::state::backups::{self, Record, Settings};
-use crate::agent::state::projects;
+use crate::agent::state::notifications::sealing_name;
+use crate::agent::state::{isolation, lifecycle, projects};
 use crate::api::ApiError;
 use crate::manifest::SecretValue;
-use crate::restic::{Call, Restic};
+use crate::restic::{Call, Restic, ResticError};
 use crate::transfer::backup::{Attachments, Backup};
 use crate::transfer::link::on_thread;
 
@@ -35,16 +40,29 @@ const IMAGE: &str = "image.tar";
 pub(crate) fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
     let (view, mut all) = (cx.map_view(), Definitions::default());
     for project in view.projects() {
-        all.projects.push(SavedProject {
-            spec: project.spec.clone(),
-            history: projects::history(&view, &project.name),
-        });
+        let mut history = projects::history(&view, &project.name);
+        if let Some(history) = &mut history {
+            isolation::settle_history(&view, history);
+        }
+        all.projects.push(SavedProject { spec: project.spec.clone(), history });
     }
     for service in view.services() {
         let progress = view.progress(&service.id).map(|listed| &listed.spec);
         let rules = progress.and_then(|progress| progress.rules.clone()).unwrap_or_default();
         let updates = progress.and_then(|progress| progress.policy);
-        all.services.push(SavedService { spec: service.spec.clone(), rules, updates });
+        let mut spec = service.spec.clone();
+        isolation::settle(&view, &mut spec);
+        let runs = lifecycle::progress(&view, spec.id);
+        if is_job(&spec)
+            && runs.started.is_none()
+            && runs.exited.is_none()
+            && SCHEDULE
+                .under(&view, &spec.id)
+                .all(|(_, history)| history.is_some_and(|history| history.runs.is_empty()))
+        {
+            all.never_run.insert(spec.id);
+        }
+        all.services.push(SavedService { spec, rules, updates });
     }
     for volume in view.volumes().filter(|volume| volume.policy.trash.is_none()) {
         let (id, name, policy) = (volume.id, volume.name.clone(), volume.policy.clone());
@@ -65,6 +83,7 @@ pub(crate) fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions 
             Err(why) => all.gaps.push(format!("secret {}: {why}", secret.name)),
         }
     }
+    capture_cluster_settings(cx, &mut all);
     let Some(settings) = settings else { return all };
     for id in settings.recorded(&view).into_iter().chain(all.volumes.iter().map(|volume| volume.id))
     {
@@ -80,6 +99,43 @@ pub(crate) fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions 
         all.repositories.extend(volume.map(|volume| (id, Repository { name, volume, project })));
     }
     all
+}
+
+fn capture_cluster_settings(cx: &Context, all: &mut Definitions) {
+    let view = cx.map_view();
+    all.network_range = NETWORK_RANGE.readable(&view, &()).map(|range| range.to_string());
+    let open = |sealed: &str| -> anyhow::Result<SecretValue> {
+        let key = cx.certificate.sealing_key().map_err(anyhow::Error::msg)?;
+        Ok(SecretValue::new(
+            key.open(&sealing_name(), &BASE64.decode(sealed.as_bytes())?)?.to_vec(),
+        ))
+    };
+    for (name, receiver) in NOTIFY_RECEIVER.all(&view) {
+        match open(&receiver.sealed) {
+            Ok(url) => all.receivers.push(SavedReceiver { name, kind: receiver.kind, url }),
+            Err(why) => all.gaps.push(format!("receiver {name}: {why}")),
+        }
+    }
+}
+
+/// When the present definitions were saved, according to the map.
+pub(crate) fn saved_at(cx: &Context, settings: &Settings) -> Option<WallTime> {
+    let record = settings.record(&cx.map_view(), None);
+    let is_current = record.saved == fingerprint(cx, settings, &capture(cx, Some(settings)));
+    record.backup.last_success.filter(|_| is_current && record.backup.failures == 0)
+}
+
+/// Whether the location really has the present definitions, with their images and files.
+pub(crate) async fn is_stored(cx: &Context, settings: &Settings) -> bool {
+    let Some(taken) = saved_at(cx, settings) else { return false };
+    let Ok(restic) = super::job::open(cx, settings, super::unobserved()).await else {
+        return false;
+    };
+    let all = super::snapshots(&restic).await.unwrap_or_default();
+    let saved = all.iter().rfind(|snapshot| snapshot.is_complete() && snapshot.taken() == taken);
+    saved.is_some_and(|saved| {
+        saved.values("uses").all(|id| all.iter().any(|snapshot| snapshot.id == id))
+    })
 }
 
 /// It covers the secrets and is stored in the map, so it is keyed with the recovery key.
@@ -105,7 +161,14 @@ pub(super) async fn back_up(
 ) -> Result<Backup, ApiError> {
     let (mut all, mut gaps, taken) = (capture(cx, Some(settings)), Vec::new(), cx.clock.wall());
     let saved = fingerprint(cx, settings, &all);
-    let saver = Saver { cx, restic, known: super::snapshots(restic).await? };
+    let known = super::snapshots(restic).await;
+    record.is_missing = matches!(known, Err(ResticError::Missing(_)));
+    let known = known.map_err(|error| match error {
+        ResticError::Missing(_) => ApiError::from(error)
+            .hint("if the location was emptied, start again with 'flocker backup enable'"),
+        _ => error.into(),
+    })?;
+    let saver = Saver { cx, restic, known };
     let containers = all.services.iter().filter_map(|service| service.spec.engine.container());
     let images: BTreeMap<_, _> = containers
         .filter(|container| !is_in_registry(container))
@@ -141,6 +204,9 @@ pub(super) async fn back_up(
     tags.extend(layout::order_after(saver.known.last().map(Snapshot::order), taken).1);
     let deployed: BTreeSet<_> =
         all.services.iter().filter_map(|service| all.service_owner(&service.spec)).collect();
+    tags.extend(
+        deployed.iter().filter_map(|project| Some(("has-services", all.services_digest(project)?))),
+    );
     tags.extend(deployed.into_iter().map(|project| ("has-project", project.to_string())));
     let call = || {
         layout::call(taken, tags.clone())

@@ -6,16 +6,16 @@ use std::time::Duration;
 use flocker_base::{StoreId, VolumeId};
 
 use super::{definitions, upkeep, volume};
+use crate::agent::backup::saved::volume_owner;
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::nodes::has_docker;
-use crate::agent::backup::saved::volume_owner;
-use crate::agent::state::annotations::BACKUP_RECORD;
+use crate::agent::state::annotations::{BACKUP_RECORD, BACKUP_UPLOAD};
 use crate::agent::state::backups::schedule::Job;
 use crate::agent::state::backups::{self, Record, Settings, Subject};
 use crate::api::{ApiError, ErrorCode};
 use crate::restic::{Observer, Restic, ResticError};
-use crate::transfer::backup::Backup;
+use crate::transfer::backup::{Backup, Upload};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -57,7 +57,42 @@ pub(crate) async fn run_now(
 ) -> Result<Option<Backup>, ApiError> {
     let _turn = cx.backups.turn(subject.is_some()).lock().await;
     cx.until_map(|view| backups::settings(view).is_some()).await;
-    run(cx, subject, job, observer).await
+    if let Some(earlier) = pending(cx, subject).filter(|_| job == Job::Backup) {
+        // Uploaded afterwards, it would pass for the latest backup.
+        run(cx, subject, job, Some(earlier), Arc::clone(&observer)).await?;
+    }
+    run(cx, subject, job, None, observer).await
+}
+
+pub(super) fn pending(cx: &Context, subject: Subject) -> Option<Upload> {
+    let view = cx.map_view();
+    backups::settings(&view)?.pending_upload(&view, subject?)
+}
+
+/// Uploads a volume's part of a restore point at a user's request, unless the scheduler has done so.
+pub(crate) async fn upload_now(
+    cx: &Arc<Context>,
+    volume: VolumeId,
+    upload: Upload,
+    observer: Observer,
+) -> Result<Option<Backup>, ApiError> {
+    let _turn = cx.backups.turn(true).lock().await;
+    cx.until_map(|view| {
+        backups::settings(view).and_then(|settings| settings.upload(view, volume)).as_ref()
+            == Some(&upload)
+    })
+    .await;
+    let settings = super::settings(cx)?;
+    if pending(cx, Some(volume)).as_ref() != Some(&upload) {
+        let restic = open(cx, &settings, Arc::clone(&observer)).await?;
+        let stored = upkeep::stored(cx, &restic, &settings, volume).await?;
+        if let Some(done) =
+            stored.into_iter().rfind(|backup| backup.origin.point == upload.origin.point)
+        {
+            return Ok(Some(done));
+        }
+    }
+    run(cx, Some(volume), Job::Backup, Some(upload), observer).await
 }
 
 /// The caller has the turn.
@@ -65,6 +100,7 @@ pub(super) async fn run(
     cx: &Arc<Context>,
     subject: Subject,
     job: Job,
+    upload: Option<Upload>,
     observer: Observer,
 ) -> Result<Option<Backup>, ApiError> {
     let (settings, view) = (super::settings(cx)?, cx.map_view());
@@ -88,7 +124,7 @@ pub(super) async fn run(
             let text = format!("{} is no longer responsible for this backup", cx.name);
             return Err(ApiError::new(ErrorCode::Fenced, text).hint("try again in a moment"));
         }
-        outcome = Box::pin(work(cx, &settings, (subject, job), &mut record, observer)) => outcome,
+        outcome = Box::pin(work(cx, &settings, (subject, job), upload, &mut record, observer)) => outcome,
     };
     note(cx, &mut record, job, &outcome);
     super::store(cx, vec![BACKUP_RECORD.set(&settings.record_key(subject), &record)]).await?;
@@ -99,12 +135,15 @@ async fn work(
     cx: &Arc<Context>,
     settings: &Settings,
     (subject, job): (Subject, Job),
+    upload: Option<Upload>,
     record: &mut Record,
     observer: Observer,
 ) -> Result<Option<Backup>, ApiError> {
     let restic = open(cx, settings, observer).await?.at(&record.repository(subject));
     match (job, subject) {
-        (Job::Backup, Some(volume)) => volume::back_up(cx, &restic, volume, record).await.map(Some),
+        (Job::Backup, Some(volume)) => {
+            volume::back_up(cx, &restic, settings, volume, upload, record).await.map(Some)
+        }
         (Job::Backup, None) => definitions::back_up(cx, &restic, settings, record).await.map(Some),
         (Job::Upkeep, _) => {
             Ok(upkeep::run(cx, &restic, settings, subject, record).await.map(|()| None)?)
@@ -126,6 +165,10 @@ fn note(cx: &Context, record: &mut Record, job: Job, outcome: &Result<Option<Bac
                 cx.events.add(now, "backup.recovered", name, format!("{what} works again"));
             }
             attempts.succeed(backup.as_ref().map_or(now, |backup| backup.taken));
+            if let Some(backup) = backup.as_ref().filter(|backup| backup.origin.point.is_some()) {
+                record.point.clone_from(&backup.origin.point);
+                record.inconsistency.clone_from(&backup.origin.inconsistency);
+            }
             record.bytes = backup.as_ref().map_or(record.bytes, |backup| backup.bytes);
         }
         Err(error) => {
@@ -156,5 +199,9 @@ pub(crate) async fn remove(
             upkeep::prune(&restic).await?;
         }
     }
-    super::store(cx, vec![BACKUP_RECORD.remove(&settings.record_key(subject))]).await
+    super::store(
+        cx,
+        vec![BACKUP_RECORD.remove(&settings.record_key(subject)), BACKUP_UPLOAD.remove(&volume)],
+    )
+    .await
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use flocker_base::WallTime;
 use flocker_base::clock::millis;
+use flocker_base::{Name, WallTime};
 use serde::Deserialize;
 
 use crate::agent::catalog::selector::format_time;
 use crate::api::ApiError;
 use crate::restic::Call;
-use crate::transfer::backup::Backup;
+use crate::transfer::backup::{Backup, Origin};
 
 const FORMAT: u32 = 1;
 /// The host name of every snapshot, so that restic finds the previous one after a move.
@@ -101,6 +101,16 @@ pub(super) fn tags(backup: &Backup) -> impl Iterator<Item = (&'static str, Strin
         ("metadata", Some(backup.metadata_digest.clone())),
         ("content", backup.content_digest.clone()),
         ("used-by", Some(backup.used_by.clone())),
+        ("outside-pool", backup.is_outside_pool.then(|| true.to_string())),
+        ("point", backup.origin.point.clone()),
+        // restic splits tags at commas.
+        (
+            "inconsistent",
+            backup.origin.inconsistency.as_ref().map(|why| why.replace([',', '\0'], ";")),
+        ),
+        ("release", backup.origin.release.map(|number| number.to_string())),
+        ("services", backup.origin.services_digest.clone()),
+        ("definitions", backup.origin.definitions.map(|at| at.as_millis().to_string())),
     ];
     let members = backup.members.clone().into_iter().map(|member| ("member", Some(member.into())));
     all.into_iter()
@@ -145,6 +155,14 @@ impl Snapshot {
             metadata_digest: self.tag("metadata").unwrap_or_default(),
             content_digest: self.tag("content"),
             used_by: self.tag("used-by").unwrap_or_default(),
+            is_outside_pool: self.tag("outside-pool").unwrap_or(false),
+            origin: Origin {
+                point: self.tag("point"),
+                inconsistency: self.tag("inconsistent"),
+                release: self.tag("release"),
+                services_digest: self.tag("services"),
+                definitions: self.tag("definitions").map(WallTime::from_millis),
+            },
         };
         self.summary.covers(&backup).then_some(backup)
     }
@@ -154,14 +172,41 @@ impl Snapshot {
     }
 }
 
-/// What the repository of definitions no longer needs. It keeps those that were in effect within
-/// `reach` of the newest, the last of each project, and their attachments.
-pub(super) fn expired_definitions(
-    all: &[Snapshot],
+/// The definitions that may have run when a backup was taken, the likeliest first. A change is saved a
+/// little after it is made, so the next ones count too. `complete` has no attachments.
+pub(super) fn definitions_of<'a>(complete: &'a [Snapshot], backup: &Backup) -> Vec<&'a Snapshot> {
+    let tagged = |name, wanted: Option<&str>| {
+        Vec::from_iter(
+            complete
+                .iter()
+                .filter(|snapshot| snapshot.values(name).any(|value| Some(value) == wanted)),
+        )
+    };
+    let mut all = tagged("has-services", backup.origin.services_digest.as_deref());
+    if all.is_empty() {
+        all = tagged("has-project", backup.project.as_ref().map(Name::as_str));
+    }
+    if let Some(named) =
+        all.iter().rfind(|snapshot| Some(snapshot.taken()) == backup.origin.definitions)
+    {
+        return vec![*named];
+    }
+    let before = all.iter().rposition(|snapshot| snapshot.taken() <= backup.taken);
+    all.into_iter().skip(before.unwrap_or(0)).take(1 + usize::from(before.is_some())).collect()
+}
+
+/// What the repository of definitions no longer needs. It keeps those of the volumes' `backups`, those that
+/// were in effect within `reach` of the newest, the last of each project, and their attachments.
+pub(super) fn expired_definitions<'a>(
+    all: &'a [Snapshot],
+    backups: &[Backup],
     reach: Duration,
     now: WallTime,
-) -> Vec<&Snapshot> {
-    let complete = || all.iter().rev().filter(|snapshot| snapshot.is_complete());
+) -> Vec<&'a Snapshot> {
+    let saved = Vec::from_iter(all.iter().filter(|snapshot| snapshot.is_complete()).cloned());
+    let needed = backups.iter().flat_map(|backup| definitions_of(&saved, backup));
+    let needed: BTreeSet<_> = needed.map(|snapshot| &snapshot.id).collect();
+    let complete = || saved.iter().rev();
     let Some(newest) = complete().next().map(|newest| newest.taken().min(now)) else {
         return Vec::new();
     };
@@ -169,7 +214,10 @@ pub(super) fn expired_definitions(
     for snapshot in complete() {
         let known = projects.len();
         projects.extend(snapshot.values("has-project"));
-        if newest.saturating_since(replaced) <= reach || projects.len() > known {
+        if newest.saturating_since(replaced) <= reach
+            || projects.len() > known
+            || needed.contains(&snapshot.id)
+        {
             kept.extend(snapshot.values("uses").chain([snapshot.id.as_str()]));
         }
         replaced = snapshot.taken();
@@ -216,11 +264,40 @@ mod tests {
             snapshot("uploading", 20, "attachment=c"),
         ];
         let expired =
-            expired_definitions(&all, 7 * ATTACHMENT_GRACE, WallTime::from_millis(u64::MAX));
+            expired_definitions(&all, &[], 7 * ATTACHMENT_GRACE, WallTime::from_millis(u64::MAX));
         assert_eq!(
             Vec::from_iter(expired.iter().map(|snapshot| &snapshot.id)),
             ["old-image", "old", "replaced", "truncated"]
         );
+        let old = snapshot("", 1, "files=1 bytes=5 project=gone").complete("").unwrap();
+        let expired = expired_definitions(
+            &all,
+            &[old],
+            7 * ATTACHMENT_GRACE,
+            WallTime::from_millis(u64::MAX),
+        );
+        assert_eq!(
+            Vec::from_iter(expired.iter().map(|snapshot| &snapshot.id)),
+            ["replaced", "truncated"]
+        );
+    }
+
+    #[test]
+    fn a_backup_has_the_definitions_that_ran_then_and_not_the_newest() {
+        let all = [("a", 1), ("b", 3), ("c", 5), ("d", 7)]
+            .map(|(id, day)| snapshot(id, day, &format!("has-project=shop has-services={id}")));
+        for (tags, expected) in [
+            (String::new(), "bc"),
+            ("services=c".to_owned(), "c"),
+            (format!("definitions={}", all[0].taken().as_millis()), "a"),
+        ] {
+            let backup = snapshot("", 4, &format!("files=1 bytes=5 project=shop {tags}"));
+            let found = definitions_of(&all, &backup.complete("").unwrap());
+            assert_eq!(
+                String::from_iter(found.iter().map(|snapshot| snapshot.id.as_str())),
+                expected
+            );
+        }
     }
 
     #[test]

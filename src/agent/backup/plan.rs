@@ -4,17 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
-use flocker_gossip::model::{ContainerOptions, EngineKind, RouteSpec, ServiceSpec, VolumeSpec};
+use flocker_gossip::model::{
+    Condition, ContainerOptions, EngineKind, RouteSpec, ServiceSpec, VolumeSpec,
+};
 
 pub(crate) mod selection;
 
+use super::saved::{Definitions, SavedService, SavedVolume, is_job, volume_owner};
 use crate::agent::deploy::placing::Placer;
 use crate::agent::deploy::project::unit;
 use crate::agent::deploy::{Existing, linking};
+use crate::agent::model::Decode as _;
+use crate::agent::state::restore_points::late_members;
 use crate::api::{ApiError, ErrorCode};
 use crate::manifest::{Deployment, ServiceDraft, route};
 use crate::transfer::backup::{Action, Backup, Policy, Restored, RestoredItem};
-use super::saved::{Definitions, SavedService, SavedVolume, volume_owner};
 use selection::Selected;
 
 pub(crate) struct Input<'a> {
@@ -24,6 +28,9 @@ pub(crate) struct Input<'a> {
     pub(crate) current: &'a Definitions,
     /// The volumes of an interrupted restore, each with the backup that it has received.
     pub(crate) unfinished: BTreeMap<VolumeId, Option<String>>,
+    /// Whether those are of this very restore, which an agent continues.
+    pub(crate) is_resumed: bool,
+    pub(crate) leaves_stopped: bool,
     pub(crate) now: WallTime,
 }
 
@@ -33,6 +40,10 @@ pub(crate) struct Plan {
     pub(crate) volumes: Vec<PlannedVolume>,
     /// The projects, services, routes and secrets to write.
     pub(crate) records: Definitions,
+    /// The services that the projects have gained since.
+    pub(crate) removed: Vec<Name>,
+    /// The members that start after those with newer data.
+    pub(crate) late: Vec<ServiceId>,
     pub(crate) report: Restored,
     pub(crate) warnings: Vec<String>,
     /// Why no whole volume can be replaced.
@@ -120,6 +131,7 @@ impl Input<'_> {
             }
         }
         self.later_services(&mut plan);
+        self.order_members(&mut plan, &ids);
         self.secrets(&mut plan)?;
         self.routes(&mut plan, &ids);
         self.projects(&mut plan);
@@ -185,13 +197,15 @@ impl Input<'_> {
             None => Action::Create,
             Some((id, Some(None))) if is_unused(id) => Action::Create,
             Some((id, Some(Some(done))))
-                if is_unused(id) && backup.is_some_and(|backup| backup.id == *done) =>
+                if (is_unused(id) || self.is_resumed)
+                    && backup.is_some_and(|backup| backup.id == *done) =>
             {
                 Action::Keep
             }
             Some((id, mark))
                 if owner != saved_owner
-                    && (owner.is_some() || (id != volume.id && mark.is_none())) =>
+                    && (owner.is_some()
+                        || (id != volume.id && mark.is_none() && !self.is_resumed)) =>
             {
                 return Err(taken("volume", name, owner));
             }
@@ -212,13 +226,7 @@ impl Input<'_> {
             );
         }
         if backup.is_none() {
-            let why = if volume.backups.off {
-                "had opted out of backups"
-            } else {
-                "has no backup from that time"
-            };
-            let effect = if action == Action::Keep { "keeps its data" } else { "is created empty" };
-            plan.warnings.push(format!("volume {name} {why}, and {effect}"));
+            self.report_absence(plan, volume, action);
         }
         let new = old.is_none().then(|| self.place(volume, new_id, placer)).transpose()?;
         let id = old.map_or(new_id, |old| old.id);
@@ -232,6 +240,21 @@ impl Input<'_> {
             .items
             .push(RestoredItem { backup, ..RestoredItem::new("volume", name, action) });
         Ok(())
+    }
+
+    fn report_absence(&self, plan: &mut Plan, volume: &SavedVolume, action: Action) {
+        let why = if volume.backups.off {
+            "had opted out of backups"
+        } else {
+            "has no backup from that time"
+        };
+        let effect = if action == Action::Keep { "keeps its data" } else { "is created empty" };
+        plan.warnings.push(format!("volume {} {why}, and {effect}", volume.name));
+        if self.selected.saved.needs_backup(volume)
+            && !self.selected.shared_volumes.contains(&volume.id)
+        {
+            plan.report.missing.push(volume.name.clone());
+        }
     }
 
     fn place(
@@ -272,6 +295,7 @@ impl Input<'_> {
         }
         let is_in_use = old.is_some_and(|old| !old.spec.stopped);
         let mut lacks_data = spec.options().pinned && !is_in_use;
+        let is_job = is_job(spec);
         let options = spec.engine.options();
         if let Some(mount) = &mut spec.volume {
             let mut all = plan.volumes.iter().zip(&plan.report.items);
@@ -282,15 +306,18 @@ impl Input<'_> {
                 })?;
             let is_present =
                 item.action == Action::Keep && (is_in_use || volume.id == volume.saved);
+            // A job creates its directories in a group when it first runs.
             lacks_data |= !is_present
                 && !self
                     .backups
                     .get(&volume.saved)
-                    .is_some_and(|backup| has_mounts(backup, options));
+                    .is_some_and(|backup| is_job || has_mounts(backup, options));
             mount.volume = volume.id;
         }
+        lacks_data &= !self.selected.saved.never_run.contains(&spec.id);
         plan.report.stopped.extend((lacks_data && !spec.stopped).then(|| name.clone()));
-        (spec.id, spec.stopped) = (ids[&spec.id], spec.stopped || lacks_data);
+        (spec.id, spec.stopped) =
+            (ids[&spec.id], spec.stopped || lacks_data || self.leaves_stopped);
         spec.restarts = old.map_or(0, |old| old.spec.restarts);
         if let EngineKind::Container(container) = &mut spec.engine {
             let mut relink = |alias: &String, id: &mut ServiceId| {
@@ -304,34 +331,68 @@ impl Input<'_> {
             container.options.peers.retain(relink);
         }
         plan.report.items.push(RestoredItem::new("service", &name, action(old, &service)));
+        if old.is_some() && !self.backups.is_empty() && self.is_part_of_migration(&service.spec) {
+            // The backup may be from before the job had completed.
+            service.spec.restarts = service.spec.restarts.wrapping_add(1);
+        }
         plan.records.services.push(service);
         Ok(())
+    }
+
+    /// Whether it waits for a job to complete, or is such a job.
+    fn is_part_of_migration(&self, service: &ServiceSpec) -> bool {
+        self.selected.saved.service_specs().any(|waiter| {
+            waiter.options().depends_on.iter().any(|on| {
+                on.condition == Condition::Completed
+                    && (waiter.name == service.name || on.service == *unit(service))
+            })
+        })
+    }
+
+    /// A member with older data must not become the leader, and overwrite the newest.
+    fn order_members(&self, plan: &mut Plan, ids: &BTreeMap<ServiceId, ServiceId>) {
+        let saved = &self.selected.saved;
+        let mut ensembles = BTreeMap::<_, Vec<_>>::new();
+        for service in saved.service_specs() {
+            let set = service.member.as_ref().map(|member| member.set.to_string());
+            let backup = service.volume_id().and_then(|volume| self.backups.get(&volume));
+            if let Some((name, backup)) = service.options().ensemble().or(set).zip(backup) {
+                ensembles
+                    .entry((saved.service_owner(service), name))
+                    .or_default()
+                    .push((service, backup));
+            }
+        }
+        for members in ensembles.values() {
+            let is_one_point =
+                members.iter().all(|(_, backup)| backup.name() == members[0].1.name());
+            let times = members.iter().map(|(service, backup)| {
+                (*service, is_one_point && backup.origin.inconsistency.is_none(), backup.taken)
+            });
+            for service in late_members(&Vec::from_iter(times)) {
+                plan.late.push(ids[&service.id]);
+                let effect = if self.leaves_stopped { "start it last" } else { "it starts last" };
+                plan.warnings.push(format!(
+                    "member {} was backed up at another instant: {effect}",
+                    service.name
+                ));
+            }
+        }
     }
 
     fn is_restored(&self, service: &ServiceSpec) -> bool {
         self.selected.saved.service_specs().any(|saved| saved.name == service.name)
     }
 
-    /// A service that was added to a project since stays. It stops if its volume goes back to before it.
+    /// A service that a project has gained since must not run on the earlier data.
     fn later_services(&self, plan: &mut Plan) {
-        let is_selected =
-            |owner| self.selected.saved.project_specs().any(|project| Some(&project.name) == owner);
-        let later = self.current.services.iter().filter(|service| {
-            !self.is_restored(&service.spec)
-                && is_selected(self.current.service_owner(&service.spec))
-        });
-        for mut service in later.cloned() {
-            plan.warnings.push(format!(
-                "service {} is not in the backup, and is not removed",
-                service.spec.name
-            ));
-            let mut volumes = plan.volumes.iter().zip(&plan.report.items);
-            if volumes.any(|(volume, item)| {
-                Some(volume.id) == service.spec.volume_id() && item.backup.is_some()
-            }) {
-                service.spec.stopped = true;
-                plan.report.stopped.push(service.spec.name.clone());
-                plan.records.services.push(service);
+        for service in self.current.service_specs() {
+            if !self.is_restored(service) && !self.is_outsider(service) {
+                plan.warnings.push(format!(
+                    "service {} is not in the backup, and is removed; its volumes stay",
+                    service.name
+                ));
+                plan.removed.push(service.name.clone());
             }
         }
     }
@@ -383,7 +444,7 @@ impl Input<'_> {
         }
     }
 
-    /// A project keeps the services, volumes and secrets that it has gained since.
+    /// A project keeps the volumes and secrets that it has gained since.
     fn projects(&self, plan: &mut Plan) {
         fn keep<K: Ord + Clone, V: Clone>(saved: &mut BTreeMap<K, V>, later: &BTreeMap<K, V>) {
             *saved = later.clone().into_iter().chain(std::mem::take(saved)).collect();
@@ -413,8 +474,6 @@ impl Input<'_> {
                     !spec.volumes.contains_key(key) && spec.volumes.values().all(|own| own != name)
                 });
                 old.volume_details.retain(|key, _| old.volumes.contains_key(key));
-                keep(&mut spec.services, &old.services);
-                keep(&mut spec.endpoints, &old.endpoints);
                 keep(&mut spec.volumes, &old.volumes);
                 keep(&mut spec.volume_details, &old.volume_details);
                 keep(&mut spec.secrets, &old.secrets);

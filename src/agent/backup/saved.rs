@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker_base::{Name, VolumeId};
+use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::model::{
     BundleId, PlacementRules, ProjectSpec, RouteSpec, SecretName, ServiceSpec, UpdatePolicy,
     VolumePolicy,
@@ -11,8 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::{set_of, unit};
+use crate::agent::model::Decode as _;
+use crate::agent::state::lifecycle;
+use crate::api::ReceiverKind;
 use crate::manifest::SecretValue;
-use crate::transfer::backup::{Attachments, Policy};
+use crate::transfer::backup::{Attachments, Backup, Policy};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Definitions {
@@ -27,6 +30,24 @@ pub(crate) struct Definitions {
     pub(crate) attachments: Attachments,
     /// The secrets, images and files that could not be saved, a sentence each.
     pub(crate) gaps: Vec<String>,
+    /// The jobs that have never run, and so have no data.
+    #[serde(default)]
+    pub(crate) never_run: BTreeSet<ServiceId>,
+    #[serde(default)]
+    pub(crate) receivers: Vec<SavedReceiver>,
+    /// The containers' addresses, unless those are the default.
+    #[serde(default)]
+    pub(crate) network_range: Option<String>,
+    /// The deployed files of projects that were taken from earlier definitions.
+    #[serde(skip)]
+    pub(crate) earlier_files: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SavedReceiver {
+    pub(crate) name: Name,
+    pub(crate) kind: ReceiverKind,
+    pub(crate) url: SecretValue,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,6 +93,55 @@ impl Definitions {
             .map(|project| &project.name)
     }
 
+    pub(crate) fn users(&self, volume: VolumeId) -> impl Iterator<Item = &ServiceSpec> {
+        self.service_specs().filter(move |service| service.volume_id() == Some(volume))
+    }
+
+    pub(crate) fn volumes_of(&self, project: &Name) -> impl Iterator<Item = &SavedVolume> {
+        self.volumes
+            .iter()
+            .filter(move |volume| volume_owner(self.project_specs(), &volume.name) == Some(project))
+    }
+
+    /// Whether data is missing if this volume has no backup.
+    pub(crate) fn needs_backup(&self, volume: &SavedVolume) -> bool {
+        let mut users = self.users(volume.id).peekable();
+        let is_unwritten =
+            users.peek().is_some() && users.all(|service| self.never_run.contains(&service.id));
+        !volume.backups.off && !is_unwritten
+    }
+
+    /// Whether the volume's services ask for `storage: dir`.
+    pub(crate) fn is_outside_pool(&self, volume: VolumeId) -> bool {
+        self.users(volume).any(|service| service.options().setup().plain_directory == Some(true))
+    }
+
+    /// Identifies what a project runs, if anything. Stopping, scaling and restarting do not change it.
+    pub(crate) fn services_digest(&self, project: &Name) -> Option<String> {
+        let own =
+            self.service_specs().filter(|service| self.service_owner(service) == Some(project));
+        let revisions: BTreeMap<_, _> = own
+            .map(|service| {
+                (service.id, lifecycle::revision(&ServiceSpec { restarts: 0, ..service.clone() }))
+            })
+            .collect();
+        let mut hasher = blake3::Hasher::new();
+        for (id, revision) in &revisions {
+            hasher.update(id.as_bytes()).update(&revision.to_le_bytes());
+        }
+        (!revisions.is_empty()).then(|| hasher.finalize().to_hex()[..16].to_owned())
+    }
+
+    /// Whether these services ran when a volume was backed up, as far as the backup tells.
+    pub(crate) fn ran_at(&self, volume: VolumeId, backup: &Backup) -> bool {
+        match backup.project.as_ref().filter(|_| backup.origin.services_digest.is_some()) {
+            Some(project) => self.services_digest(project) == backup.origin.services_digest,
+            None => {
+                [used_by(self.users(volume)), used_by(std::iter::empty())].contains(&backup.used_by)
+            }
+        }
+    }
+
     pub(crate) fn bundles(&self) -> BTreeSet<&BundleId> {
         self.service_specs()
             .flat_map(|service| &service.options().mounts)
@@ -80,7 +150,7 @@ impl Definitions {
     }
 
     /// The secrets that these services read, or that their routes use.
-    pub(super) fn secrets_of(
+    pub(crate) fn secrets_of(
         &self,
         is_wanted: impl Fn(&ServiceSpec) -> bool,
     ) -> BTreeSet<SecretName> {
@@ -121,4 +191,8 @@ pub(crate) fn used_by<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> St
         parts.extend(members.map(Name::to_string).chain([container.pinned_image()]));
     }
     blake3::hash(Vec::from_iter(parts).join(" ").as_bytes()).to_hex()[..16].to_owned()
+}
+
+pub(super) fn is_job(service: &ServiceSpec) -> bool {
+    service.options().job || service.options().is_one_off_only()
 }

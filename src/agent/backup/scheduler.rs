@@ -4,12 +4,16 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::Name;
 use tokio::time::sleep;
 
-use super::{definitions, job, locks, source, unobserved};
+use super::{definitions, job, locks, point, source, unobserved};
 use crate::agent::context::Context;
+use crate::agent::context::operation;
 use crate::agent::state::backups::schedule::{Job, Schedule};
 use crate::agent::state::backups::{self, CLUSTER, Settings, Subject};
+use crate::agent::state::operation_records::Subject as Scope;
+use crate::api::ApiError;
 use crate::supervisor::Supervisor;
 
 const VOLUME_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,7 +31,9 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     supervisor.spawn("backups", move |stop| {
         let cx = Arc::clone(&cx);
         async move {
-            let all = async { tokio::join!(volumes(&cx), cluster(&cx), abandoned_locks(&cx)) };
+            let all = async {
+                tokio::join!(points(&cx), volumes(&cx), cluster(&cx), abandoned_locks(&cx))
+            };
             stop.run_until_cancelled(Box::pin(all)).await;
             source::detach(&source::parent(&cx));
             Ok(())
@@ -44,14 +50,21 @@ fn next_volume(cx: &Context) -> Option<(Subject, Job)> {
     let (settings, view) = (enabled(cx)?, cx.map_view());
     let own = backups::volumes(&view)
         .filter(|volume| job::is_writer(cx, Some(volume.id)) && !cx.locks.is_paused(volume.id));
-    let due = own.map(|volume| Some(volume.id)).filter_map(|subject| {
-        let (policy, record) =
-            (settings.policy_of(&view, subject), settings.record(&view, subject));
-        let job = Schedule::new(subject, policy.every(), settings.since).due(
-            &record,
-            false,
-            cx.clock.wall(),
-        )?;
+    let due = own.filter_map(|volume| {
+        let subject = Some(volume.id);
+        let policy = settings.policy_of(&view, subject);
+        let record = settings.record(&view, subject);
+        let project = point::project_of(&view, volume.id);
+        let schedule = Schedule::new(subject, policy.every(), settings.since).in_project(project);
+        let is_pending = settings.pending_upload(&view, volume.id).is_some();
+        let job = if project.is_some() && point::is_supported(cx) {
+            schedule.due_from_points(&record, is_pending, cx.clock.wall())?
+        } else {
+            schedule.due(&record, is_pending, cx.clock.wall())?
+        };
+        if operation::is_replacing_data(cx, &Scope::of_volume(&view, &volume.name)) {
+            return None;
+        }
         let attempts = if job == Job::Backup { record.backup } else { record.upkeep };
         (!policy.off).then_some((
             attempts.last_failure.map(|(at, _)| at).or(attempts.last_success),
@@ -68,9 +81,56 @@ async fn volumes(cx: &Arc<Context>) {
         if let Some((subject, job)) = next_volume(cx)
             && let Ok(_turn) = cx.backups.turn(subject.is_some()).try_lock()
         {
-            drop(job::run(cx, subject, job, unobserved()).await);
+            drop(job::run(cx, subject, job, job::pending(cx, subject), unobserved()).await);
         }
     }
+}
+
+fn is_in_minority(cx: &Context) -> bool {
+    let nodes = cx.map_view().nodes().filter(|node| !node.removed).count();
+    (cx.live_peers().len() + 1) * 2 < nodes
+}
+
+/// The node that saves the definitions also takes the restore points.
+async fn points(cx: &Arc<Context>) {
+    loop {
+        sleep(VOLUME_INTERVAL).await;
+        let Some(settings) = enabled(cx) else { continue };
+        if !job::is_writer(cx, None) || !point::is_supported(cx) || is_in_minority(cx) {
+            continue;
+        }
+        for (project, volumes) in point::covered(&cx.map_view()) {
+            if !point::due(cx, &settings, &project, &volumes).is_empty()
+                && let Err(error) = Box::pin(take_point(cx, &settings, &project)).await
+            {
+                tracing::debug!(%project, %error, "a backup's restore point has to wait");
+            }
+        }
+    }
+}
+
+async fn take_point(
+    cx: &Arc<Context>,
+    settings: &Settings,
+    project: &Name,
+) -> Result<(), ApiError> {
+    let scope = Scope::Project(project.clone());
+    operation::admit(cx, &scope).await?;
+    // Failing definitions have their own retries, and must not hold the data up.
+    if settings.record(&cx.map_view(), None).backup.failures == 0 {
+        let _turn = cx.backups.turn(false).lock().await;
+        if !definitions::is_stored(cx, settings).await {
+            drop(job::run(cx, None, Job::Backup, None, unobserved()).await);
+        }
+    }
+    operation::admit(cx, &scope).await?;
+    let Some(settings) = enabled(cx) else { return Ok(()) };
+    let covered = point::covered(&cx.map_view()).remove(project).unwrap_or_default();
+    let due = point::due(cx, &settings, project, &covered);
+    if !due.is_empty() {
+        point::take(cx, &settings, project, &due, "schedule").await?;
+    }
+    Ok(())
 }
 
 async fn cluster(cx: &Arc<Context>) {
@@ -88,13 +148,15 @@ async fn cluster(cx: &Arc<Context>) {
         unsettled = 0;
         let record = settings.record(&cx.map_view(), None);
         // In a partition, the other side may have saved newer definitions.
-        let nodes = cx.map_view().nodes().filter(|node| !node.removed).count();
-        if record.saved == current && (cx.live_peers().len() + 1) * 2 < nodes {
+        // A restore or rollback stops services that must not come back stopped.
+        if (record.saved == current && is_in_minority(cx))
+            || operation::is_replacing_data(cx, &Scope::Cluster)
+        {
             continue;
         }
         let schedule = Schedule::new(None, settings.policy.every(), settings.since);
         if let Some(job) = schedule.due(&record, record.saved != current, cx.clock.wall()) {
-            drop(job::run(cx, None, job, unobserved()).await);
+            drop(job::run(cx, None, job, None, unobserved()).await);
         }
     }
 }

@@ -1,10 +1,16 @@
 //! Applies a repository's retention policy, frees its space, and checks a part of its data.
 
-use super::layout::{HOST, Snapshot, expired_definitions};
+use std::collections::BTreeSet;
+
+use flocker_base::VolumeId;
+
+use super::layout::{Snapshot, expired_definitions};
 use super::locks::locking;
+use super::point;
 use crate::agent::context::Context;
 use crate::agent::state::backups::{Record, Settings, Subject, volumes};
 use crate::restic::{Call, Keep, Restic, ResticError};
+use crate::transfer::backup::Backup;
 
 /// This many checks read all stored data once.
 const CHECK_PARTS: u32 = 8;
@@ -27,24 +33,65 @@ pub(super) async fn run(
         return Ok(());
     }
     let all = super::snapshots(restic).await?;
-    if subject.is_some() {
-        // A partial snapshot must not take the place of a complete one.
-        forget(restic, all.iter().filter(|snapshot| !snapshot.is_complete()).collect()).await?;
-        // Nor must one that a wrong clock dated after the latest.
-        let latest = all.last().map(Snapshot::taken).unwrap_or_default().min(cx.clock.wall());
-        let keep = keep.plus(all.iter().filter(|snapshot| snapshot.taken() > latest).count());
-        locking(restic, || {
-            keep.apply(Call::new("forget").option("host", [HOST]).option("group-by", ["host"]))
-        })
-        .await?;
+    if let Some(volume) = subject {
+        let own = Vec::from_iter(all.iter().filter_map(|snapshot| snapshot.complete("")));
+        let mut project = vec![(keep, own)];
+        let siblings =
+            point::covered(&view).into_values().find(|volumes| volumes.contains(&volume));
+        for sibling in siblings.unwrap_or_default() {
+            if sibling != volume {
+                let keep = settings.policy_of(&view, Some(sibling)).keep();
+                project.push((keep, stored(cx, restic, settings, sibling).await?));
+            }
+        }
+        let kept = retained(&project);
+        let expired = Vec::from_iter(all.iter().filter(|snapshot| {
+            snapshot.complete("").is_none_or(|backup| !kept.contains(backup.name()))
+        }));
+        forget(restic, expired).await?;
     } else {
         let subjects = volumes(&view).map(|volume| Some(volume.id)).chain([None]);
         let policies = subjects.map(|subject| settings.policy_of(&view, subject));
         let reach =
             policies.map(|policy| policy.keep().reach(policy.every())).max().unwrap_or_default();
-        forget(restic, expired_definitions(&all, reach, cx.clock.wall())).await?;
+        let mut backups = Vec::new();
+        for volume in settings.recorded(&view) {
+            backups.extend(stored(cx, restic, settings, volume).await?);
+        }
+        forget(restic, expired_definitions(&all, &backups, reach, cx.clock.wall())).await?;
     }
     prune(restic).await
+}
+
+/// The names of the backups that a project's volumes keep. A restore point stays whole while any volume's
+/// policy keeps its part. Backups outside a point do not displace the latest point.
+fn retained(volumes: &[(Keep, Vec<Backup>)]) -> BTreeSet<&str> {
+    let mut kept = BTreeSet::new();
+    for (keep, all) in volumes {
+        let latest_point =
+            all.iter().rfind(|backup| backup.origin.point.is_some() && volumes.len() > 1);
+        kept.extend(
+            keep.select(all, |backup| backup.taken)
+                .into_iter()
+                .chain(latest_point)
+                .map(Backup::name),
+        );
+    }
+    kept
+}
+
+/// The complete backups of a volume, oldest first.
+pub(super) async fn stored(
+    cx: &Context,
+    restic: &Restic,
+    settings: &Settings,
+    volume: VolumeId,
+) -> Result<Vec<Backup>, ResticError> {
+    let name = settings.record(&cx.map_view(), Some(volume)).repository(Some(volume));
+    match super::snapshots(&restic.at(&name)).await {
+        Err(ResticError::Missing(_)) => Ok(Vec::new()),
+        all => Ok(all?.iter().filter_map(|snapshot| snapshot.complete(&name)).collect()),
+    }
 }
 
 pub(super) async fn forget(restic: &Restic, snapshots: Vec<&Snapshot>) -> Result<(), ResticError> {
@@ -57,4 +104,23 @@ pub(super) async fn forget(restic: &Restic, snapshots: Vec<&Snapshot>) -> Result
 
 pub(super) async fn prune(restic: &Restic) -> Result<(), ResticError> {
     locking(restic, || Call::new("prune")).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::backup::choice::tests::backups;
+
+    #[test]
+    fn a_restore_point_is_kept_whole_or_not_at_all() {
+        for (volumes, expected) in [
+            ([("1", "p1 p2 p3"), ("1", "p1 p2 p3")], "p3"),
+            ([("1", "p1 p2 p3"), ("2", "p1 p2 p3")], "p2 p3"),
+            ([("1", "p1 p2 p3"), ("1", "p1")], "p1 p3"),
+            ([("1", "p1 p2 s3 s4"), ("1", "p1 p2 s5")], "p2 s4 s5"),
+        ] {
+            let volumes = volumes.map(|(keep, all)| (keep.parse().unwrap(), backups(all)));
+            assert_eq!(Vec::from_iter(retained(&volumes)).join(" "), expected);
+        }
+    }
 }

@@ -3,32 +3,62 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flocker_base::VolumeId;
-use flocker_replicate::{BackendError, FolderTree, Tree};
+use flocker_base::{VolumeId, WallTime};
+use flocker_replicate::{BackendError, FolderTree, Guid, Tree};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::layout::{self, DATA, Summary};
-use super::{digest, locks, source, upkeep};
+use super::{digest, locks, point, source, upkeep};
+use crate::agent::backup::saved::used_by;
 use crate::agent::context::Context;
 use crate::agent::context::error::of_backend;
-use crate::agent::backup::saved::used_by;
-use crate::agent::state::backups::{CLUSTER, Record, schedule};
+use crate::agent::state::backups::{CLUSTER, Record, Settings, schedule};
 use crate::agent::volume::staging;
 use crate::api::{ApiError, ErrorCode};
 use crate::restic::{Call, Restic, ResticError, literal_pattern};
-use crate::transfer::backup::Backup;
+use crate::transfer::backup::{Backup, Origin, Upload};
 use crate::transfer::link::on_thread;
+
+/// The restore point's snapshot if this node has it. Otherwise it takes one now, and returns `None`.
+async fn choose_snapshot(
+    cx: &Context,
+    settings: &Settings,
+    volume: VolumeId,
+    upload: Option<Upload>,
+) -> Result<(Option<Guid>, WallTime, Origin), ApiError> {
+    if let Some(Upload { snapshot: Some(snapshot), taken, origin, .. }) = upload.clone() {
+        let backend = Arc::clone(&cx.backend);
+        let is_usable = |opened: Result<Box<dyn Tree>, BackendError>| {
+            opened.is_ok_and(|tree| matches!(tree.look(staging::INCOMPLETE.as_bytes()), Ok(None)))
+        };
+        if on_thread(move || is_usable(backend.open(volume, snapshot))).await? {
+            return Ok((Some(snapshot), taken, origin));
+        }
+    }
+    let project = point::project_of(&cx.map_view(), volume).cloned();
+    let mut origin =
+        project.map(|project| point::origin(cx, settings, &project)).unwrap_or_default();
+    if let Some(upload) = upload {
+        let lost = format!("{} lacks the restore point's snapshot and took a later one", cx.name);
+        origin.point = upload.origin.point;
+        origin.inconsistency = upload.origin.inconsistency.or(Some(lost));
+    }
+    let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
+    taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
+    Ok((None, cx.clock.wall(), origin))
+}
 
 pub(super) async fn back_up(
     cx: &Arc<Context>,
     restic: &Restic,
+    settings: &Settings,
     volume: VolumeId,
+    upload: Option<Upload>,
     record: &mut Record,
 ) -> Result<Backup, ApiError> {
-    let snapshot = Box::pin(cx.replicator.snapshot_now(volume)).await;
-    snapshot.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
-    let (taken, stop) = (cx.clock.wall(), CancellationToken::new());
+    let (snapshot, taken, origin) = choose_snapshot(cx, settings, volume, upload).await?;
+    let stop = CancellationToken::new();
     let _unmount = stop.clone().drop_guard();
     let is_full = schedule::is_full(record, taken);
     let opening = async {
@@ -37,13 +67,14 @@ pub(super) async fn back_up(
         }
         Ok(restic.at(&record.repository(Some(volume))))
     };
-    let (found, restic) = tokio::try_join!(mount(cx, volume, is_full, stop), opening)?;
+    let (found, restic) = tokio::try_join!(mount(cx, volume, snapshot, is_full, stop), opening)?;
     let backup = Backup {
         volume: record.name.clone(),
         project: record.project.clone(),
         repository: restic.name.clone(),
         taken,
         used_by: used_by(cx.map_view().services_with(volume).map(|listed| &listed.spec)),
+        origin,
         ..found
     };
     let (order, order_tag) =
@@ -72,10 +103,8 @@ pub(super) async fn back_up(
     };
     // With restic alone, it would look like the latest backup.
     let all = super::snapshots(&restic).await.unwrap_or_default();
-    drop(
-        upkeep::forget(&restic, all.iter().filter(|snapshot| snapshot.taken() == taken).collect())
-            .await,
-    );
+    let partial = Vec::from_iter(all.iter().filter(|snapshot| snapshot.order() == order));
+    drop(upkeep::forget(&restic, partial).await);
     Err(why.into())
 }
 
@@ -101,10 +130,11 @@ async fn create_repository(
     }
 }
 
-/// Describes the volume's newest snapshot, and keeps it mounted until `stop` is cancelled.
+/// Describes a snapshot, by default the newest, and keeps it mounted until `stop` is cancelled.
 async fn mount(
     cx: &Arc<Context>,
     volume: VolumeId,
+    snapshot: Option<Guid>,
     is_full: bool,
     stop: CancellationToken,
 ) -> Result<Backup, ApiError> {
@@ -112,14 +142,17 @@ async fn mount(
         (Arc::clone(cx), tokio::runtime::Handle::current(), oneshot::channel());
     let holding = on_thread(move || {
         let _only = cx.backups.mount.blocking_lock();
-        let snapshot =
-            cx.backend.list(volume)?.pop().ok_or(BackendError::NotWritable(volume))?.guid;
+        let snapshot = match snapshot {
+            Some(snapshot) => snapshot,
+            None => cx.backend.list(volume)?.pop().ok_or(BackendError::NotWritable(volume))?.guid,
+        };
         let _kept = cx.replicator.keep(volume, snapshot);
         let tree = cx.backend.open(volume, snapshot)?;
         if tree.look(staging::INCOMPLETE.as_bytes())?.is_some() {
             return Ok(());
         }
-        let found = describe(&*tree, is_full, &stop)?;
+        let is_outside_pool = cx.backend.outside_pool(volume).is_some();
+        let found = Backup { is_outside_pool, ..describe(&*tree, is_full, &stop)? };
         source::while_mounted(&cx, (volume, snapshot), &*tree, || {
             drop(ready.send(found));
             runtime.block_on(stop.cancelled());

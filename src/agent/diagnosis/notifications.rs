@@ -9,7 +9,6 @@ use anyhow::{Result, anyhow};
 use data_encoding::BASE64;
 use flocker_base::Name;
 use flocker_gossip::map::{Annotation, MapView};
-use flocker_gossip::model::SecretName;
 use futures_util::future::join_all;
 
 mod address;
@@ -23,6 +22,7 @@ use crate::agent::context::capabilities::{Capability, lacks, require};
 use crate::agent::context::lookup::require_member;
 use crate::agent::finding::{Finding, Kind};
 use crate::agent::state::annotations::{NOTIFY_FAILURE, NOTIFY_RECEIVER, NOTIFY_TOLD};
+use crate::agent::state::notifications::sealing_name;
 use crate::agent::state::notifications::{Failure, Receiver};
 use crate::api::{ApiError, ErrorCode, NotifyRequest, ReceiverKind, ReceiverList, ReceiverStatus};
 use address::Address;
@@ -63,10 +63,6 @@ impl Receiver {
     fn status(self, sender: Name, error: Option<String>) -> ReceiverStatus {
         ReceiverStatus { name: self.name, kind: self.kind, host: self.host, sender, error }
     }
-}
-
-fn sealing_name() -> SecretName {
-    SecretName::new("flocker-notify").expect("a valid name")
 }
 
 fn receivers(view: &MapView) -> Vec<Receiver> {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Name, VolumeId};
+use flocker_base::{Epoch, Name, VolumeId};
 use flocker_replicate::{Destroy, FolderTree, Tree};
 use tokio::sync::mpsc;
 
@@ -17,6 +17,7 @@ use crate::agent::catalog::grouped::as_group;
 use crate::agent::context::Context;
 use crate::agent::state::backups::schedule::Job;
 use crate::agent::state::groups;
+use crate::agent::volume::storage;
 use crate::api::ApiError;
 use crate::restic::{Call, Observer, Restic};
 use crate::transfer::backup::{Backup, BackupCommand};
@@ -44,6 +45,9 @@ pub(super) async fn run(
         BackupCommand::Create(subject) => {
             encode(link.unless_cancelled(job::run_now(cx, subject, Job::Backup, observer)).await?)
         }
+        BackupCommand::Upload(volume, upload) => encode(
+            link.unless_cancelled(Box::pin(job::upload_now(cx, volume, upload, observer))).await?,
+        ),
         BackupCommand::Prune(subject) => {
             encode(link.unless_cancelled(job::run_now(cx, subject, Job::Upkeep, observer)).await?)
         }
@@ -64,32 +68,36 @@ pub(super) async fn run(
             let member = member.as_ref().map(Name::as_str);
             let downloading =
                 download(&restic, &backup, member.map_or(Extent::Whole, Extent::Path), &parent);
-            let mut content =
-                link.unless_cancelled(guarded(cx, Some(session), downloading)).await?;
+            let mut content = link
+                .unless_cancelled(guarded(cx, session.volume_id(), Some(session), downloading))
+                .await?;
             content.extend(member);
             encode(session.accept_restored(content).await?)
         }
         BackupCommand::Verify(access, backup) => {
             let restic = Restic { is_background: true, ..open(access).await? };
-            let (temporary, parent) = create_temporary(cx).await?;
+            let (temporary, parent) = create_temporary(cx, backup.is_outside_pool).await?;
             let downloading = download(&restic, &backup, Extent::Verified, &parent);
-            let verified = link.unless_cancelled(guarded(cx, None, downloading)).await;
+            let verified = link.unless_cancelled(guarded(cx, temporary, None, downloading)).await;
             encode(verified.and(remove_temporary(cx, temporary).await)?)
         }
         BackupCommand::RestorePath { access, backup, volume, path } => {
             let restic = open(access).await?;
-            let (temporary, parent) = create_temporary(cx).await?;
-            let kept =
-                Box::pin(restore_path(cx, link, (&restic, &backup), (volume, path), &parent)).await;
+            let outside = blocking(cx, move |backend| Ok(backend.outside_pool(volume))).await?;
+            let (temporary, parent) = create_temporary(cx, outside.is_some()).await?;
+            let restoring =
+                restore_path(cx, link, (&restic, &backup), (volume, path), (temporary, &parent));
+            let kept = Box::pin(restoring).await;
             remove_temporary(cx, temporary).await?;
             encode(kept?)
         }
     }
 }
 
-/// Ends the work when the pool is down to its reserve, or the import has lost its lease.
+/// Ends the work when the volume's storage is down to its reserve, or the import has lost its lease.
 async fn guarded<T>(
     cx: &Context,
+    volume: VolumeId,
     import: Option<&Session>,
     work: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
@@ -97,7 +105,7 @@ async fn guarded<T>(
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
             import.map_or(Ok(()), Session::require_lease)?;
-            check_space(cx, import.map(Session::volume_id), 0, 0).await?;
+            check_space(cx, Some(volume), 0, 0).await?;
         }
     };
     tokio::select! {
@@ -107,13 +115,18 @@ async fn guarded<T>(
 }
 
 /// A volume that is not in the map. After a crash it is removed, like an unfinished clone.
-async fn create_temporary(cx: &Arc<Context>) -> Result<(VolumeId, PathBuf), ApiError> {
+async fn create_temporary(
+    cx: &Arc<Context>,
+    is_outside_pool: bool,
+) -> Result<(VolumeId, PathBuf), ApiError> {
     let id = VolumeId::new(cx.clock.wall(), cx.random10());
     clone::note(cx, id, Some(cx.guid())).await?;
-    Ok((
-        id,
-        blocking(cx, move |backend| backend.create(id).and_then(|()| backend.promote(id))).await?,
-    ))
+    let keep = storage::keep(cx, Epoch::default());
+    let created = blocking(cx, move |backend| {
+        backend.change_storage(id, is_outside_pool, &keep)?;
+        backend.promote(id)
+    });
+    Ok((id, created.await?))
 }
 
 async fn remove_temporary(cx: &Arc<Context>, id: VolumeId) -> Result<(), ApiError> {
@@ -129,7 +142,7 @@ async fn restore_path(
     link: &mut Link,
     (restic, backup): (&Restic, &Backup),
     (volume, path): (VolumeId, String),
-    parent: &Path,
+    (temporary, parent): (VolumeId, &Path),
 ) -> Result<Option<String>, ApiError> {
     // A backup from before the volume became a group has that member in its root.
     let member = groups::root_member(&cx.map_view(), volume).filter(|_| !backup.is_group);
@@ -137,7 +150,7 @@ async fn restore_path(
         .as_ref()
         .and_then(|member| Path::new(&path).strip_prefix(member.as_str()).ok()?.to_str());
     let downloading = download(restic, backup, Extent::Path(stored.unwrap_or(&path)), parent);
-    let root = link.unless_cancelled(guarded(cx, None, downloading)).await?;
+    let root = link.unless_cancelled(guarded(cx, temporary, None, downloading)).await?;
     let open = Box::new(move || {
         let tree: Box<dyn Tree> = Box::new(FolderTree::new(&root)?);
         match &member {

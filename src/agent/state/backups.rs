@@ -13,10 +13,10 @@ pub(crate) mod report;
 pub(crate) mod schedule;
 
 use crate::agent::state::annotations::{
-    BACKUP_POLICY, BACKUP_RECORD, BACKUP_RESTORE, BACKUP_SETTINGS,
+    BACKUP_POLICY, BACKUP_RECORD, BACKUP_RESTORE, BACKUP_SETTINGS, BACKUP_UPLOAD,
 };
 use crate::restic::{BackupStore, Keep, Location};
-use crate::transfer::backup::Policy;
+use crate::transfer::backup::{Policy, Upload};
 
 /// The repository of the cluster's definitions.
 pub(crate) const CLUSTER: &str = "cluster";
@@ -80,6 +80,15 @@ pub(crate) struct Record {
     pub(crate) order: Option<WallTime>,
     /// The hash of the definitions that were saved last.
     pub(crate) saved: String,
+    /// The last restore point that needs no more uploading.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) point: Option<String>,
+    /// Why the volume's part of that point is not from the common instant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inconsistency: Option<String>,
+    /// Whether the last attempt found that the repository of definitions is gone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_missing: bool,
 }
 
 impl Record {
@@ -132,6 +141,16 @@ impl Settings {
 
     pub(crate) fn record(&self, view: &MapView, subject: Subject) -> Record {
         BACKUP_RECORD.readable(view, &self.record_key(subject)).unwrap_or_default()
+    }
+
+    /// A volume's part of its latest restore point, whether or not that is uploaded.
+    pub(crate) fn upload(&self, view: &MapView, volume: VolumeId) -> Option<Upload> {
+        BACKUP_UPLOAD.readable(view, &volume).filter(|upload| upload.since == self.since)
+    }
+
+    pub(crate) fn pending_upload(&self, view: &MapView, volume: VolumeId) -> Option<Upload> {
+        let upload = self.upload(view, volume)?;
+        (upload.origin.point != self.record(view, Some(volume)).point).then_some(upload)
     }
 
     /// The volumes that have a record, including removed ones.

@@ -1,6 +1,7 @@
 //! What the map stores about the receivers of notifications. An address is never stored in the clear.
 
 use flocker_base::Name;
+use flocker_gossip::model::SecretName;
 use serde::{Deserialize, Serialize};
 
 use crate::api::ReceiverKind;
@@ -20,4 +21,9 @@ pub(crate) struct Failure {
     pub(crate) node: Name,
     pub(crate) count: u32,
     pub(crate) error: String,
+}
+
+/// The name under which addresses are encrypted.
+pub(crate) fn sealing_name() -> SecretName {
+    SecretName::new("flocker-notify").expect("a valid name")
 }

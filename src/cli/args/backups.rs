@@ -106,7 +106,7 @@ pub(in crate::cli) struct Stored {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Source {
-    /// Ignore backups after this time in UTC (2027-03-01T10:15) or age ('2d ago').
+    /// Ignore backups after this time in UTC (2027-03-01T10:15) or age ('2d ago'), or use this restore point.
     #[arg(long, value_name = "TIME")]
     pub(in crate::cli) at: Option<String>,
     /// Read another cluster's location. Nothing is written there.
@@ -142,6 +142,18 @@ pub(in crate::cli) struct Restore {
     /// Drop the services' placement rules, for a cluster with other nodes or regions.
     #[arg(long)]
     pub(in crate::cli) ignore_placement: bool,
+    /// Leave the restored services stopped.
+    #[arg(long, conflicts_with = "path")]
+    pub(in crate::cli) no_start: bool,
+    /// Isolate everything that --all restores, as --as does a project, and leave out the alert receivers.
+    #[arg(long, requires = "all", conflicts_with_all = ["volume", "rename"])]
+    pub(in crate::cli) drill: bool,
+    /// Let a drill, or a project's copy, reach other projects and the outside.
+    #[arg(long)]
+    pub(in crate::cli) allow_network: bool,
+    /// Let a drill, or a project's copy, run its scheduled jobs.
+    #[arg(long)]
+    pub(in crate::cli) allow_schedules: bool,
     /// Only show what would be restored.
     #[arg(long)]
     pub(in crate::cli) plan: bool,

@@ -20,6 +20,7 @@ use crate::restic::{Access, Credentials, Key, Location};
 use crate::transfer::backup::{
     BackupList, BackupRequest, Enable, Enabled, Policy, Restore, Restored, Selection, Source,
 };
+use crate::transfer::isolation::Restrictions;
 use crate::transfer::machine::Grant;
 use crate::transfer::messages::Request;
 
@@ -209,6 +210,7 @@ fn show_key(context: &Context, done: Enabled) -> Result<(), Ended> {
 }
 
 async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
+    let isolation = restrictions(&args)?;
     let source = source(args.source)?;
     let (selection, member) =
         select(context, args.volume, source.from.is_some(), Use::Destroy).await?;
@@ -219,6 +221,9 @@ async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
         (None, Some(project)) => context.announce(args.rename.as_ref().unwrap_or(project))?,
         _ => {}
     }
+    if isolation.any() {
+        super::isolation::require_support(context).await?;
+    }
     let request = Restore {
         selection,
         source,
@@ -228,12 +233,21 @@ async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
         is_plan: args.plan,
         may_replace: args.replace,
         ignores_placement: args.ignore_placement,
+        leaves_stopped: args.no_start,
+        is_drill: args.drill,
+        isolation,
     };
-    let done: Restored = ask(context, BackupRequest::Restore(request)).await?;
-    let stopped = done.stopped.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let request = if args.no_start {
+        BackupRequest::RestoreStopped(request)
+    } else {
+        BackupRequest::Restore(request)
+    };
+    let done: Restored = ask(context, request).await?;
+    let outcome = require_complete(&done);
     show(context, &render::restored(&done, &context.style()), done)?;
     if args.all
         && !args.plan
+        && !args.drill
         && !context.json()
         && !context.client(READING).backups().await?.enabled
     {
@@ -241,14 +255,40 @@ async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
             "note: this cluster makes no backups yet: run 'flocker backup enable' with a new prefix",
         );
     }
-    if stopped.is_empty() || args.plan {
-        return Ok(());
+    Ok(outcome?)
+}
+
+fn restrictions(args: &args::Restore) -> Result<Restrictions, ApiError> {
+    if args.drill || (args.rename.is_some() && args.volume.is_none()) {
+        Ok(Restrictions { network: !args.allow_network, schedules: !args.allow_schedules })
+    } else if args.allow_network || args.allow_schedules {
+        Err(usage("--allow-network and --allow-schedules need --drill, or a project with --as"))
+    } else {
+        Ok(Restrictions::default())
     }
-    let error = ApiError::new(
-        ErrorCode::Degraded,
-        format!("stopped, because the backup lacks their data: {stopped}"),
-    );
-    Err(error.hint("provide the data or accept its loss, then run 'flocker service start'").into())
+}
+
+fn require_complete(done: &Restored) -> Result<(), ApiError> {
+    let faults = [
+        (
+            &done.stopped,
+            "stopped, because the backup lacks their data",
+            "provide the data or accept its loss, then run 'flocker service start'",
+        ),
+        (
+            &done.unisolated,
+            "stopped, because they cannot be isolated",
+            "restore with --allow-network to run them",
+        ),
+        (&done.missing, "these volumes have no backup", "list the backups: flocker backup ls"),
+    ];
+    let Some((names, text, hint)) =
+        faults.into_iter().find(|(names, ..)| !names.is_empty() && !done.is_plan)
+    else {
+        return Ok(());
+    };
+    let names = Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
+    Err(ApiError::new(ErrorCode::Degraded, format!("{text}: {names}")).hint(hint))
 }
 
 async fn remove(context: &Context, args: args::Rm) -> Result<(), Ended> {

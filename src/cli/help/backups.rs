@@ -15,12 +15,12 @@ stays the same.";
 
 pub(in crate::cli) const RESTORE: &str = "\
 Restores from this cluster's backups, or with --from from those of another. A project comes back \
-with its services, secrets, routes, files and images. A service whose data is not in the backup \
-stays stopped, and the exit code is then 3.
+as one restore point: its volumes, and the services, secrets, routes, files and images of that time. \
+A service whose data is not in the backup stays stopped, and the exit code is then 3.
 
-Nothing that exists is changed without --replace or --path. The services of a replaced volume are \
-stopped during its download. An interrupted restore continues with the unfinished volumes when it \
-is repeated.";
+Nothing that exists is changed without --replace or --path. What is replaced is stopped during \
+the download. The restore goes on if this command loses its connection, and 'flocker status' shows \
+it. Ctrl-C cancels it until data is replaced.";
 
 pub(in crate::cli) fn example(what: &str, command: &str) -> String {
     page(&[(what, command)], &[NoAgent, NotFound, Fenced, NotPermitted, FileMissing, Busy])

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
 
-use crate::agent::backup::saved::{Definitions, SavedProject, SavedService, SavedVolume, volume_owner};
+use crate::agent::backup::saved::{
+    Definitions, SavedProject, SavedService, SavedVolume, volume_owner,
+};
 use crate::agent::model::Decode as _;
 use crate::agent::routing::acme;
 use crate::api::{ApiError, ErrorCode};
@@ -15,7 +17,7 @@ use crate::transfer::backup::Policy;
 pub(crate) struct Selected {
     pub(crate) saved: Definitions,
     /// These belong to others as well, and are restored only if they are missing.
-    pub(super) shared_volumes: BTreeSet<VolumeId>,
+    pub(crate) shared_volumes: BTreeSet<VolumeId>,
     pub(super) shared_secrets: BTreeSet<SecretName>,
     /// Whether it is a copy that must not reach its original.
     pub(super) is_isolated: bool,
@@ -24,6 +26,85 @@ pub(crate) struct Selected {
 /// The cluster's ACME account and certificates, and its registry logins.
 fn is_of_cluster(secret: &SecretName) -> bool {
     [acme::PREFIX, "flocker-registry"].iter().any(|prefix| secret.as_str().starts_with(prefix))
+}
+
+/// Host names and their certificates do not depend on the data, so earlier services get the later ones too.
+pub(crate) fn add_later_routes(earlier: &mut Definitions, later: &Definitions) {
+    for route in &later.routes {
+        if earlier.service_specs().any(|service| service.id == route.service)
+            && earlier.routes.iter().all(|known| known.key != route.key)
+        {
+            earlier.routes.push(route.clone());
+        }
+    }
+    for (name, value) in &later.secrets {
+        if is_of_cluster(name)
+            || later.routes.iter().any(|route| route.certificate.as_ref() == Some(name))
+        {
+            earlier.secrets.insert(name.clone(), value.clone());
+        }
+    }
+}
+
+/// Replaces one project of a cluster's definitions with an earlier version of it.
+pub(crate) fn rewind(
+    all: &mut Definitions,
+    earlier: &Definitions,
+    project: &Name,
+) -> Result<(), ApiError> {
+    let later = Selected::project(all, project, false);
+    let Selected { saved: earlier, shared_volumes, .. } =
+        Selected::project(earlier, project, false);
+    let is_replaced = |id| later.saved.service_specs().any(|service| service.id == id);
+    all.projects.retain(|other| other.spec.name != *project);
+    all.services.retain(|service| !is_replaced(service.spec.id));
+    all.routes.retain(|route| !is_replaced(route.service));
+    let unused =
+        later.saved.volumes_of(project).filter(|volume| all.users(volume.id).next().is_none());
+    let unused = Vec::from_iter(unused.map(|volume| volume.id));
+    all.volumes.retain(|volume| !unused.contains(&volume.id));
+    let taken = |name: &Name| {
+        ApiError::new(
+            ErrorCode::Busy,
+            format!(
+                "project {project} had the name {name} at its last backup, and another has it since"
+            ),
+        )
+        .hint("restore the projects one by one with -p, or choose an earlier time with --at")
+    };
+    for service in earlier.services {
+        if all.service_specs().any(|other| other.name == service.spec.name) {
+            return Err(taken(&service.spec.name));
+        }
+        all.never_run.remove(&service.spec.id);
+        all.never_run.extend(earlier.never_run.get(&service.spec.id));
+        all.services.push(service);
+    }
+    for volume in earlier.volumes {
+        match all.volumes.iter().find(|other| other.name == volume.name) {
+            Some(other) if other.id != volume.id => return Err(taken(&volume.name)),
+            Some(_) if shared_volumes.contains(&volume.id) => continue,
+            _ => all.volumes.retain(|other| other.id != volume.id),
+        }
+        all.repositories
+            .extend(earlier.repositories.get(&volume.id).map(|found| (volume.id, found.clone())));
+        all.volumes.push(volume);
+    }
+    for route in earlier.routes {
+        if all.routes.iter().all(|other| other.key != route.key) {
+            all.routes.push(route);
+        }
+    }
+    for (name, value) in earlier.secrets {
+        if !later.shared_secrets.contains(&name) || !all.secrets.contains_key(&name) {
+            all.secrets.insert(name, value);
+        }
+    }
+    all.projects.extend(earlier.projects);
+    all.attachments.images.extend(earlier.attachments.images);
+    all.earlier_files.extend(earlier.attachments.files);
+    all.gaps = Vec::from_iter(BTreeSet::from_iter(all.gaps.drain(..).chain(earlier.gaps)));
+    Ok(())
 }
 
 impl Selected {
@@ -60,6 +141,8 @@ impl Selected {
             |volume: &SavedVolume| volume_owner(all.project_specs(), &volume.name) == Some(name);
         let services = || all.service_specs().filter(|service| is_own(service));
         let mut saved = all.clone();
+        saved.receivers.clear();
+        saved.network_range = None;
         saved.projects.retain(|project| project.spec.name == *name);
         saved.services.retain(|service| is_own(&service.spec));
         saved.routes.retain(|route| services().any(|service| service.id == route.service));

@@ -1,21 +1,22 @@
 //! Coordinates `flocker backup`. This node only reads repositories; their writers change them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_base::{Name, StoreId};
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
-mod archive;
+mod create;
 mod restore;
 mod settings;
 
 use super::{Coordinator, Reporter, connect, master, unless};
-use crate::agent::backup::{self, definitions, job};
+use crate::agent::backup::archive::Archive;
+use crate::agent::backup::saved::volume_owner;
+use crate::agent::backup::{self, job};
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::find_volume;
-use crate::agent::backup::saved::volume_owner;
 use crate::agent::state::backups::{self, Subject};
 use crate::api::{ApiError, ErrorCode, StepState};
 use crate::restic::Update;
@@ -24,10 +25,13 @@ use crate::transfer::backup::{
 };
 use crate::transfer::link::{Link, decode, encode};
 use crate::transfer::messages::{Command, Outcome, Signal};
-use archive::Archive;
+pub(crate) use restore::resume;
 
 /// The most volumes that one command backs up at a time, on all nodes together.
 const MAX_AT_ONCE: usize = 16;
+/// Together, the time for a move or a failover.
+const MASTER_RETRIES: u32 = 8;
+const MASTER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Coordinator {
     pub(super) async fn backup(&mut self, request: BackupRequest) -> Outcome {
@@ -35,10 +39,11 @@ impl Coordinator {
             capabilities::require(&self.cx, Capability::Backups)?;
         }
         let (user, abandoned) = (self.user.clone(), self.abandoned.clone());
-        let is_restore = matches!(request, BackupRequest::Restore(_));
+        let is_restore =
+            matches!(request, BackupRequest::Restore(_) | BackupRequest::RestoreStopped(_));
         let work = Box::pin(async {
             let backups = match request {
-                BackupRequest::Restore(request) => {
+                BackupRequest::Restore(request) | BackupRequest::RestoreStopped(request) => {
                     return encode(Box::pin(self.restore(request)).await?);
                 }
                 BackupRequest::Enable(request) => {
@@ -49,7 +54,9 @@ impl Coordinator {
                 BackupRequest::Set { volume, policy, reset } => {
                     return encode(settings::set(&user.cx, &volume, policy, reset).await?);
                 }
-                BackupRequest::Create(selection) => create(&user, &selection).await?,
+                BackupRequest::Create(selection) => {
+                    Box::pin(create::run(&user, &selection)).await?
+                }
                 BackupRequest::Prune(selection) => prune(&user, &selection).await?,
                 BackupRequest::List(selection, source) => list(&user, &selection, source).await?,
                 BackupRequest::Verify(selection, source) => {
@@ -111,22 +118,44 @@ impl Reporter {
         &self,
         step: &str,
         subject: Subject,
-        command: fn(Subject) -> BackupCommand,
+        command: impl Fn(Subject) -> BackupCommand + Send + Sync,
     ) -> Result<Option<Backup>, ApiError> {
         let (cx, settings) = (&self.cx, backup::settings(&self.cx)?);
         let name = subject.map_or_else(
             || "the definitions".to_owned(),
             |volume| cx.with_names(&format!("volume {volume}")),
         );
-        let running = async {
+        let attempt = || async {
             let writer = subject
                 .map_or_else(|| Ok(job::definitions_writer(cx)), |volume| master(cx, volume))?;
             let before = settings.record(&cx.map_view(), subject);
-            let done = self.run_on(writer, command(subject), &name).await;
-            cx.until_map(|view| settings.record(view, subject) != before).await;
-            done
+            let done: Result<Option<Backup>, _> =
+                self.run_on(writer, command(subject), &name).await;
+            // The scheduler may have made this backup already.
+            if !matches!(&done, Ok(Some(backup)) if before.backup.last_success == Some(backup.taken))
+            {
+                cx.until_map(|view| settings.record(view, subject) != before).await;
+            }
+            done.map_err(|error| {
+                if cx.is_live(writer) {
+                    error
+                } else {
+                    ApiError { code: ErrorCode::Fenced, ..error }
+                }
+            })
         };
-        self.conclude(step, &name, running.await).await
+        let mut done = Box::pin(attempt()).await;
+        // The next master continues from the same restore point.
+        let retries =
+            if matches!(command(subject), BackupCommand::Upload(..)) { MASTER_RETRIES } else { 0 };
+        for _ in 0..retries {
+            if !done.as_ref().is_err_and(|error| error.code == ErrorCode::Fenced) {
+                break;
+            }
+            tokio::time::sleep(MASTER_RETRY_INTERVAL).await;
+            done = Box::pin(attempt()).await;
+        }
+        self.conclude(step, &name, done).await
     }
 }
 
@@ -160,34 +189,6 @@ fn subjects(user: &Reporter, selection: &Selection) -> Result<Vec<Subject>, ApiE
     Ok(selected.map(|volume| Some(volume.id)).collect())
 }
 
-/// One failure does not keep the other volumes from being backed up.
-async fn create(user: &Reporter, selection: &Selection) -> Result<Vec<Backup>, ApiError> {
-    let (cx, settings) = (&user.cx, backup::settings(&user.cx)?);
-    let (volumes, mut done) = (subjects(user, selection)?, Vec::new());
-    let save = |subject| user.job("backup", subject, BackupCommand::Create);
-    let is_saved = || {
-        let record = settings.record(&cx.map_view(), None);
-        record.backup.failures == 0
-            && record.saved
-                == definitions::fingerprint(
-                    cx,
-                    &settings,
-                    &definitions::capture(cx, Some(&settings)),
-                )
-    };
-    // The definitions come first, so that they are in effect at the time of each volume's backup.
-    if selection.volume.is_none() || !is_saved() {
-        done.push(save(None).await);
-    }
-    for some in volumes.chunks(MAX_AT_ONCE) {
-        done.extend(join_all(some.iter().copied().map(save)).await);
-    }
-    if done.iter().all(Result::is_ok) && !is_saved() {
-        done.push(save(None).await);
-    }
-    done.into_iter().filter_map(Result::transpose).collect()
-}
-
 async fn prune(user: &Reporter, selection: &Selection) -> Result<Vec<Backup>, ApiError> {
     let (settings, mut all, mut done) =
         (backup::settings(&user.cx)?, subjects(user, selection)?, Vec::new());
@@ -206,7 +207,7 @@ async fn list(
     selection: &Selection,
     source: Source,
 ) -> Result<Vec<Backup>, ApiError> {
-    let archive = Archive::open(Arc::clone(&user.cx), source).await?;
+    let archive = Archive::open(Arc::clone(&user.cx), source, selection).await?;
     let mut all: Vec<_> =
         archive.find(&archive.catalog().await?, selection).await?.into_values().flatten().collect();
     all.sort_by(|a, b| (&a.volume, a.taken).cmp(&(&b.volume, b.taken)));
@@ -218,7 +219,7 @@ async fn verify(
     selection: &Selection,
     source: Source,
 ) -> Result<Vec<Backup>, ApiError> {
-    let (cx, archive) = (&user.cx, Archive::open(Arc::clone(&user.cx), source).await?);
+    let (cx, archive) = (&user.cx, Archive::open(Arc::clone(&user.cx), source, selection).await?);
     let (catalog, mut done) = (archive.catalog().await?, Vec::new());
     if selection.volume.is_none() {
         let read = archive.verify_definitions(selection.project.as_ref()).await;
@@ -226,7 +227,7 @@ async fn verify(
     }
     for (volume, mut backups) in archive.find(&catalog, selection).await? {
         let is_expected =
-            catalog.volumes.iter().any(|saved| saved.id == volume && !saved.backups.off);
+            catalog.volumes.iter().any(|saved| saved.id == volume && catalog.needs_backup(saved));
         let name = format!("volume {}", catalog.repositories[&volume].volume);
         let verified = match backups.pop() {
             Some(backup) => {
@@ -248,7 +249,10 @@ async fn remove(
     volume: Name,
     project: Option<Name>,
 ) -> Result<Vec<Backup>, ApiError> {
-    let (cx, archive) = (&user.cx, Archive::open(Arc::clone(&user.cx), Source::default()).await?);
+    let (cx, archive) = (
+        &user.cx,
+        Archive::open(Arc::clone(&user.cx), Source::default(), &Selection::default()).await?,
+    );
     let (catalog, name) = (archive.catalog().await?, format!("volume {volume}"));
     let hint = format!("remove it first, or run 'flocker backup set {volume} --off'");
     let mut found = archive.find(&catalog, &Selection { volume: Some(volume), project }).await?;

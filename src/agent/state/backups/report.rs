@@ -1,14 +1,15 @@
 //! The state of the backups, for status, metrics and the web page. Pure.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use flocker_base::WallTime;
 use flocker_base::clock::millis;
+use flocker_base::{Name, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 
 use super::schedule::Schedule;
-use super::{awaits_restore, settings, volumes};
+use super::{Record, awaits_restore, own_policy, settings, volumes};
 use crate::agent::finding::{Finding, Kind, Plural};
 use crate::agent::state::annotations::BACKUP_UNSHOWN_KEY;
 use crate::agent::state::local_data;
@@ -23,6 +24,7 @@ pub(crate) fn status(view: &MapView, now: WallTime) -> BackupStatus {
     let Some(settings) = settings(view) else { return status };
     (status.enabled, status.location) = (!settings.policy.off, Some(settings.location.to_string()));
     let age = |at| millis(now.saturating_since(at));
+    let is_emptied = settings.record(view, None).is_missing;
     for volume in volumes(view).map(Some).chain([None]) {
         let subject = volume.map(|volume| volume.id);
         let (policy, record) = (settings.policy_of(view, subject), settings.record(view, subject));
@@ -34,7 +36,7 @@ pub(crate) fn status(view: &MapView, now: WallTime) -> BackupStatus {
         row.volume = volume.map(|volume| volume.name.clone());
         row.repository = record.repository(subject);
         (row.every_ms, row.keep) = (millis(policy.every()), policy.keep().to_string());
-        row.age_ms = record.backup.last_success.map(age);
+        row.age_ms = record.backup.last_success.filter(|_| !is_emptied).map(age);
         row.bytes = row.age_ms.map(|_| record.bytes);
         row.overdue = status.enabled
             && Schedule::new(subject, policy.every(), settings.since).is_overdue(&record, now);
@@ -46,7 +48,35 @@ pub(crate) fn status(view: &MapView, now: WallTime) -> BackupStatus {
     status.repositories.sort_by(|a, b| a.volume.cmp(&b.volume));
     status.not_covered.extend(view.services().flat_map(|service| host_paths(service)));
     status.not_covered.extend(local_data::all(view).map(|(.., data)| data.to_string()));
+    for (project, records) in by_project(view) {
+        let alone = records.iter().any(|record| record.point.is_none());
+        let why = inconsistency(&records)
+            .or(alone.then(|| "its volumes were backed up one by one".to_owned()));
+        status
+            .not_covered
+            .extend(why.map(|why| format!("project {project} at one instant: {why}")));
+    }
     status
+}
+
+/// The records of each project that has backups of several volumes.
+fn by_project(view: &MapView) -> BTreeMap<Name, Vec<Record>> {
+    let mut projects = BTreeMap::<_, Vec<_>>::new();
+    let Some(settings) = settings(view) else { return projects };
+    for volume in volumes(view).filter(|volume| !own_policy(view, volume.id).off) {
+        let record = settings.record(view, Some(volume.id));
+        if let Some(project) = record.backup.last_success.and(record.project.clone()) {
+            projects.entry(project).or_default().push(record);
+        }
+    }
+    projects.retain(|_, records| records.len() > 1);
+    projects
+}
+
+fn inconsistency(records: &[Record]) -> Option<String> {
+    records.iter().find_map(|record| {
+        Some(format!("volume {}: {}", record.name.as_ref()?, record.inconsistency.as_ref()?))
+    })
 }
 
 /// A sentence for each path of its node that a service mounts.
@@ -92,6 +122,12 @@ pub(crate) fn findings(view: &MapView, now: WallTime) -> Vec<Finding> {
         let text = "the recovery key of the backups has not been shown yet".to_owned();
         let unshown = Finding::critical(Kind::BackupKey.of_cluster(), text);
         found.insert(0, unshown.command("flocker backup enable".to_owned()));
+    }
+    for (project, records) in by_project(view).into_iter().filter(|_| status.enabled) {
+        let Some(why) = inconsistency(&records) else { continue };
+        let text = format!("the last backup of project {project} is not from one instant");
+        let finding = Finding::warning(Kind::BackupInconsistent.of_item(project.as_str()), text);
+        found.push(finding.reason(&why).command(format!("flocker backup create -p {project}")));
     }
     for volume in view
         .volumes()

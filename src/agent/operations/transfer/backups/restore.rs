@@ -1,303 +1,232 @@
-//! Restores a path, a volume, a project or everything. Services are defined last, when their data is
-//! in place. New volumes are finished one by one, so that a repeated restore skips them; existing ones
-//! change together, after all have been downloaded.
+//! Restores a path, a volume, a project or everything, as a recorded operation that outlives its client.
+//!
+//! | step | what happens | if its agent dies |
+//! |---|---|---|
+//! | `download` | new volumes are filled; projects stop; the data of existing volumes is staged | finished volumes are skipped |
+//! | `replace` | the existing volumes change together | they are downloaded again |
+//! | `release` | the definitions are written, and the services start | no data is touched again |
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Name, VolumeId};
-use flocker_gossip::model::{PlacementRules, ServiceSpec};
-use indicatif::HumanBytes;
+use flocker_base::Name;
+use flocker_gossip::model::ServiceSpec;
+use serde::{Deserialize, Serialize};
 
-mod records;
+mod checks;
+mod data;
+mod release;
 
-use super::super::{Coordinator, End, Site, WORK_TIMEOUT, master, unless};
-use super::archive::Archive;
-use crate::agent::backup::{self, definitions, job};
-use crate::agent::catalog::selector::format_time;
+use super::super::{Coordinator, master, unless};
+use crate::agent::backup::archive::{Archive, Bookmark};
+use crate::agent::backup::choice::{Choice, choose};
+use crate::agent::backup::plan::Plan;
+use crate::agent::backup::{seal, unseal};
 use crate::agent::context::Context;
-use crate::agent::deploy::project::unit;
-use crate::agent::backup::saved::used_by;
-use crate::agent::backup::plan::selection::Selected;
-use crate::agent::backup::plan::{Input, Plan, draft};
-use crate::agent::operations::deployment::rules;
-use crate::agent::service::gate;
-use crate::agent::snapshot::endpoint::REPLICATE_TIMEOUT;
-use crate::agent::state::annotations::BACKUP_RESTORE;
-use crate::agent::state::backups::{self, report};
-use crate::agent::state::groups;
-use crate::api::{ApiError, ErrorCode, StepState};
-use crate::manifest::Deployment;
-use crate::transfer::backup::{Action, Backup, BackupCommand, Restore, Restored, RestoredItem};
-use crate::transfer::messages::Command::Volume;
-use crate::transfer::messages::{Import, Mode, VolumeCommand};
+use crate::agent::context::barrier::catch_up;
+use crate::agent::context::operation::{self, Operation};
+use crate::agent::operations::isolation;
+use crate::agent::routing::acme;
+use crate::agent::state::operation_records::{Kind, Subject};
+use crate::api::{ApiError, ErrorCode};
+use crate::transfer::backup::{Action, BackupCommand, Restore, Restored, RestoredItem};
 use crate::transfer::with_hint;
 
 /// Time for the restored services to pull their images and become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
+/// A client that has stopped reading delays a restore by this much for each report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PATH: usize = 4096;
+const DOWNLOAD: &str = "download";
+const REPLACE: &str = "replace";
+const RELEASE: &str = "release";
 
-/// By the saved ids of their volumes.
-type Chosen = BTreeMap<VolumeId, Backup>;
+/// What another agent needs to continue.
+#[derive(Serialize, Deserialize)]
+struct Parameters {
+    /// The [`Restore`], encrypted: it can have a key and credentials.
+    sealed: String,
+    bookmark: Bookmark,
+    /// The number of chosen backups.
+    backups: usize,
+}
+
+/// A request, with the backups that were chosen for it.
+struct Task {
+    request: Restore,
+    archive: Archive,
+    choice: Choice,
+    /// The services of a copy that cannot be isolated, each with the reason.
+    unisolated: Vec<(Name, String)>,
+    is_resumed: bool,
+}
+
+impl Task {
+    async fn new(cx: &Context, archive: Archive, request: Restore) -> Result<Self, ApiError> {
+        let is_empty = cx.map_view().services().next().is_none();
+        let mut choice = Box::pin(choose(&archive, &request, is_empty)).await?;
+        let saved = &mut choice.selected.saved;
+        if request.is_drill {
+            saved.receivers.clear();
+            saved.secrets.retain(|name, _| Some(name) != acme::account_secret().as_ref());
+            saved.network_range = None;
+        }
+        let unisolated = match request.selection.volume {
+            Some(_) => Vec::new(),
+            None => isolation::for_restore(cx, request.isolation, request.rename.is_some(), saved)?,
+        };
+        Ok(Self { request, archive, choice, unisolated, is_resumed: false })
+    }
+
+    fn subject(&self, cx: &Context) -> Subject {
+        let Restore { selection, rename, .. } = &self.request;
+        match (&selection.volume, &selection.project) {
+            (Some(volume), _) => {
+                Subject::of_volume(&cx.map_view(), rename.as_ref().unwrap_or(volume))
+            }
+            (None, Some(project)) => Subject::Project(rename.as_ref().unwrap_or(project).clone()),
+            (None, None) => Subject::Cluster,
+        }
+    }
+
+    /// The command that repeats it.
+    fn command(&self) -> String {
+        let Restore { selection, source, member, rename, isolation, .. } = &self.request;
+        let mut words = vec!["flocker backup restore".to_owned()];
+        words.extend(
+            member
+                .as_ref()
+                .map(Name::to_string)
+                .or(selection.volume.as_ref().map(|name| format!("/{name}"))),
+        );
+        let project =
+            selection.project.as_ref().filter(|_| selection.volume.is_none() || member.is_some());
+        words.extend(project.map(|project| format!("-p {project}")));
+        words.extend(rename.as_ref().map(|name| format!("--as {name}")));
+        words.extend(self.archive.limit().map(|at| format!("--at {at}")));
+        let is_copy = self.request.is_drill || (rename.is_some() && selection.volume.is_none());
+        let flags = [
+            ("--all", selection.volume.is_none() && selection.project.is_none()),
+            ("--replace", self.request.may_replace),
+            ("--ignore-placement", self.request.ignores_placement),
+            ("--no-start", self.request.leaves_stopped),
+            ("--drill", self.request.is_drill),
+            ("--allow-network", is_copy && !isolation.network),
+            ("--allow-schedules", is_copy && !isolation.schedules),
+            ("--from LOCATION --key-file FILE --credentials FILE", source.from.is_some()),
+        ];
+        words.extend(
+            flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()),
+        );
+        words.join(" ")
+    }
+}
+
+/// Continues the restore of an agent that has died.
+pub(crate) async fn resume(cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
+    let Parameters { sealed, bookmark, backups } = op.parameters()?;
+    let request: Restore = unseal(cx, &sealed)?;
+    if request.selection.volume.is_some() && op.current_step() == REPLACE {
+        // Its services start as soon as it is replaced, and a second time would hide their writes.
+        return Err(ApiError::new(
+            ErrorCode::Interrupted,
+            "the volume may or may not have been replaced",
+        ));
+    }
+    let archive = Archive::reopen(Arc::clone(cx), request.source.from.clone(), bookmark).await?;
+    let task = Task { is_resumed: true, ..Task::new(cx, archive, request).await? };
+    if task.choice.backups.len() != backups {
+        return Err(ApiError::not_found("a backup has been deleted since the restore began"));
+    }
+    let mut plan = checks::make_plan(cx, &task)?;
+    Box::pin(Coordinator::detached(cx).carry_out(op, &task, &mut plan)).await
+}
+
+async fn unless_stalled(report: impl Future<Output = ()>) {
+    drop(tokio::time::timeout(REPORT_TIMEOUT, report).await);
+}
 
 impl Coordinator {
     pub(super) async fn restore(&mut self, request: Restore) -> Result<Restored, ApiError> {
-        let (cx, abandoned) = (Arc::clone(&self.cx), self.abandoned.clone());
-        let archive = Archive::open(Arc::clone(&cx), request.source.clone()).await?;
-        let (selected, chosen) =
-            unless(abandoned.clone(), Box::pin(self.select(&archive, &request))).await?;
-        let mut plan = make_plan(&cx, &selected, &chosen)?;
-        if request.path.is_some() {
-            return unless(abandoned, self.restore_path(&archive, &request, plan)).await;
+        let cx = Arc::clone(&self.cx);
+        let choosing = Box::pin(async {
+            catch_up(&cx).await;
+            let archive =
+                Archive::open(Arc::clone(&cx), request.source.clone(), &request.selection).await?;
+            Task::new(&cx, archive, request).await
+        });
+        let task = unless(self.abandoned.clone(), choosing).await?;
+        let request = &task.request;
+        for note in &task.choice.notes {
+            self.user.note(note.clone()).await;
         }
-        check_layout(&cx, &request, &plan)?;
-        plan.obstacle.take().map_or(Ok(()), Err)?;
+        let mut plan = checks::make_plan(&cx, &task)?;
+        if request.path.is_some() {
+            operation::admit(&cx, &task.subject(&cx)).await?;
+            return unless(
+                self.interrupted.clone(),
+                self.restore_path(&task.archive, request, plan),
+            )
+            .await;
+        }
+        checks::require_feasible(&cx, &task, &plan)?;
         self.user.warn(std::mem::take(&mut plan.warnings)).await;
         if request.is_plan {
             return Ok(Restored { is_plan: true, ..plan.report });
         }
-        require_consent(&request, &plan)?;
-        for (volume, item) in plan.volumes.iter().zip(&plan.report.items) {
-            // A refusal of one volume must come before the services of another have stopped.
-            if item.action == Action::Replace {
-                gate::ask_ahead(&cx, volume.id, false).await?;
-            }
+        let op = operation::begin(&cx, task.subject(&cx), Kind::Restore, task.command()).await?;
+        // It may have waited for a deployment.
+        let mut plan = checks::make_plan(&cx, &task)?;
+        checks::require_permission(&cx, request, &plan).await?;
+        let chosen = &task.choice.backups;
+        op.set_parameters(&Parameters {
+            sealed: seal(&cx, request)?,
+            bookmark: task.archive.bookmark(chosen),
+            backups: chosen.len(),
+        })?;
+        data::forget_earlier_progress(&cx, &plan).await?;
+        op.step(DOWNLOAD).await?;
+        let done = Box::pin(self.carry_out(&op, &task, &mut plan)).await;
+        if op.current_step() == DOWNLOAD {
+            let hint = "no data was replaced, and the same command continues the restore";
+            op.end(done).await.map_err(|error| with_hint(error, hint))?;
+        } else {
+            op.end_or_stand(done)
+                .await
+                .map_err(|error| with_hint(error, "the restore is half done: repeat it"))?;
         }
-        let mut staged = Vec::new();
-        let downloading =
-            Box::pin(self.download(&archive, &request, (&selected, &plan), &mut staged));
-        let mut defined = unless(abandoned.clone(), downloading).await;
-        if defined.is_ok() {
-            defined = Box::pin(self.define(&request, &selected, &chosen, &mut plan)).await;
-        }
-        if let Err(error) = defined {
-            for (_, end) in staged {
-                drop(self.links[end].ask::<()>(Volume(VolumeCommand::Abort), WORK_TIMEOUT).await);
-            }
-            return Err(with_hint(
-                error,
-                "no data was replaced, and the same command continues the restore",
-            ));
-        }
-        let committed = self.commit(&request, &mut plan, &staged).await;
-        committed.map_err(|error| with_hint(error, "the restore is half done: repeat it"))?;
-        cx.events.add(cx.clock.wall(), "backup.restored", cx.name.as_str(), summary(&request));
-        let finishing = unless(abandoned, self.await_restored(&plan));
-        finishing
-            .await
-            .map_err(|error| with_hint(error, "the data and the definitions are restored"))?;
+        let ready = unless(self.abandoned.clone(), self.await_restored(&plan)).await;
+        ready.map_err(|error| with_hint(error, "the data and the definitions are restored"))?;
         Ok(plan.report)
     }
 
-    async fn select(
-        &self,
-        archive: &Archive,
-        request: &Restore,
-    ) -> Result<(Selected, Chosen), ApiError> {
-        let newest = |(id, mut backups): (VolumeId, Vec<Backup>)| Some((id, backups.pop()?));
-        if let Some(name) = &request.selection.volume {
-            let catalog = archive.catalog().await?;
-            let found =
-                archive.find(&catalog, &request.selection).await?.into_iter().filter_map(newest);
-            let (id, backup) = found
-                .max_by_key(|(_, backup)| backup.taken)
-                .ok_or_else(|| archive.no_backup(&format!("volume {name}")))?;
-            return Ok((
-                Selected::volume(&catalog, id, request.rename.as_ref()),
-                [(id, backup)].into(),
-            ));
-        }
-        let (all, saved_at) = archive.definitions(request.selection.project.as_ref()).await?;
-        self.user.note(format!("the definitions are from {}", format_time(saved_at))).await;
-        let is_empty = self.cx.map_view().services().next().is_none();
-        let mut selected = match (&request.selection.project, &request.rename) {
-            (None, _) => Selected::everything(all),
-            (Some(project), None) => Selected::project(&all, project, is_empty),
-            (Some(project), Some(name)) => {
-                Selected::project(&all, project, is_empty).renamed(name)?
-            }
-        };
-        let saved = &mut selected.saved;
-        for service in saved.services.iter_mut().filter(|_| request.ignores_placement) {
-            service.rules = PlacementRules::default();
-        }
-        let ids = Vec::from_iter(saved.volumes.iter().map(|volume| volume.id));
-        if request.source.at.is_some() {
-            // A repository may have been created under another name since.
-            for (id, newer) in archive.catalog().await?.repositories {
-                saved.repositories.entry(id).and_modify(|repository| repository.name = newer.name);
-            }
-        }
-        let chosen: Chosen =
-            archive.of(saved, &ids).await?.into_iter().filter_map(newest).collect();
-        let mut warnings = Vec::from_iter(
-            saved
-                .service_specs()
-                .flat_map(report::host_paths)
-                .chain(saved.gaps.clone())
-                .map(|what| format!("not in the backup: {what}")),
-        );
-        for volume in &saved.volumes {
-            let users =
-                saved.service_specs().filter(|service| service.volume_id() == Some(volume.id));
-            if let Some(backup) =
-                chosen.get(&volume.id).filter(|backup| backup.used_by != used_by(users))
-            {
-                let (name, time) = (&volume.name, format_time(backup.taken));
-                warnings.push(format!("volume {name} was backed up under other images or mounts: --at {time} restores those"));
-            }
-        }
-        self.user.warn(warnings).await;
-        Ok((selected, chosen))
-    }
-
-    /// Fills the new volumes. `staged` gets the open imports, each with its volume's index in the plan.
-    async fn download(
+    async fn carry_out(
         &mut self,
-        archive: &Archive,
-        request: &Restore,
-        (selected, plan): (&Selected, &Plan),
-        staged: &mut Vec<(usize, End)>,
-    ) -> Result<(), ApiError> {
-        let (cx, attachments) = (Arc::clone(&self.cx), &selected.saved.attachments);
-        if attachments.files.is_some() || !attachments.images.is_empty() {
-            let (load, text) = (
-                BackupCommand::Load(archive.access(), attachments.clone()),
-                "images and deployed files",
-            );
-            self.user.step("restore", StepState::Started, text.to_owned()).await;
-            self.user.run_on::<()>(job::definitions_writer(&cx), load, text).await?;
-        }
-        let mut order = Vec::from_iter(0..plan.volumes.len());
-        // Running services stop as late as possible.
-        order.sort_by_key(|index| plan.report.items[*index].action == Action::Replace);
-        for index in order {
-            let (volume, item) = (&plan.volumes[index], &plan.report.items[index]);
-            let Some(backup) = &item.backup else { continue };
-            let text = format!(
-                "volume {} from {}, {}",
-                item.name,
-                format_time(backup.taken),
-                HumanBytes(backup.bytes)
-            );
-            self.user.step("restore", StepState::Started, text.clone()).await;
-            records::create_volume(&cx, volume)?;
-            let end = self.open(Site::Node(master(&cx, volume.id)?)).await?;
-            staged.push((index, end));
-            let member = request.member.clone().filter(|_| request.rename.is_none());
-            // The backup's size counts holes and hard links, so the pool is watched instead.
-            let import = Import {
-                volume: volume.id,
-                mode: Mode::Replace { member, restart: true },
-                bytes: 0,
-                pool_bytes: 0,
-                takes_turn: request.selection.volume.is_some(),
-            };
-            self.links[end].ask::<()>(Volume(VolumeCommand::Open(import)), WORK_TIMEOUT).await?;
-            let stage = BackupCommand::Stage(
-                archive.access(),
-                backup.clone(),
-                request.member.clone().filter(|_| backup.is_group),
-            );
-            self.user.follow(&mut self.links[end], stage, &text).await?;
-            if item.action == Action::Create {
-                self.links[end]
-                    .ask::<Option<String>>(Volume(VolumeCommand::Commit), WORK_TIMEOUT)
-                    .await?;
-                // A failover must not start a service on an empty replica.
-                if let Some(why) = self.replicate_restored(end, volume.id).await?.pop() {
-                    return Err(ApiError::new(ErrorCode::CannotPlace, why));
-                }
-                backup::store(&cx, vec![BACKUP_RESTORE.set(&volume.id, &Some(backup.id.clone()))])
-                    .await?;
-                drop((staged.pop(), self.links.pop()));
-            }
-        }
-        if attachments.files.is_some() {
-            // Files that no service uses are collected after an hour.
-            let load = BackupCommand::Load(archive.access(), attachments.clone());
-            self.user.run_on::<()>(job::definitions_writer(&cx), load, "deployed files").await?;
-        }
-        Ok(())
-    }
-
-    /// Plans again, because a download can take hours, and writes the records.
-    async fn define(
-        &self,
-        request: &Restore,
-        selected: &Selected,
-        chosen: &Chosen,
+        op: &Operation,
+        task: &Task,
         plan: &mut Plan,
     ) -> Result<(), ApiError> {
-        let _turn = self.cx.project_edits.lock().await;
-        let fresh = make_plan(&self.cx, selected, chosen)?;
-        let mut volumes = plan.volumes.iter().zip(&fresh.volumes).zip(&plan.report.items);
-        if let Some((_, item)) = volumes.find(|((then, now), item)| {
-            then.id != now.id && (then.new.is_none() || item.backup.is_some())
-        }) {
-            return Err(ApiError::new(
-                ErrorCode::Busy,
-                format!("volume {} was removed during the restore", item.name),
-            ));
+        if op.current_step() != RELEASE {
+            Box::pin(self.restore_data(op, task, plan)).await?;
+            op.step(RELEASE).await?;
+        } else {
+            // The node that had them may be the one that died.
+            self.load_attachments(task).await?;
         }
-        let mut items = plan.report.items.iter().zip(&fresh.report.items);
-        if let Some((item, _)) = items
-            .find(|(then, now)| now.action == Action::Replace && then.action != Action::Replace)
-        {
-            let text = format!("volume {} came into use during the restore", item.name);
-            return Err(ApiError::new(ErrorCode::Busy, text));
-        }
-        require_consent(request, &fresh)?;
-        // If it fails from here on, no service starts on a mixture of old and new.
-        let replaced = fresh
-            .volumes
-            .iter()
-            .zip(&fresh.report.items)
-            .filter(|(_, item)| item.action == Action::Replace);
-        let marks = replaced
-            .filter(|_| request.selection.volume.is_none())
-            .map(|(volume, _)| backups::begin_restore(volume.id));
-        backup::store(&self.cx, marks.collect()).await?;
-        self.user.warn(records::write(&self.cx, &fresh).await?).await;
-        plan.records = fresh.records;
+        let cx = &self.cx;
+        let warnings = Box::pin(release::write(cx, op, task, plan)).await?;
+        unless_stalled(self.user.warn(warnings)).await;
+        cx.events.add(cx.clock.wall(), "backup.restored", cx.name.as_str(), summary(&task.request));
         Ok(())
-    }
-
-    /// Returns a warning for each replica that lacks the data.
-    async fn replicate_restored(
-        &mut self,
-        end: End,
-        volume: VolumeId,
-    ) -> Result<Vec<String>, ApiError> {
-        self.links[end].ask(Volume(VolumeCommand::Replicate(volume)), REPLICATE_TIMEOUT).await
-    }
-
-    async fn commit(
-        &mut self,
-        request: &Restore,
-        plan: &mut Plan,
-        staged: &[(usize, End)],
-    ) -> Result<(), ApiError> {
-        for (index, end) in staged.iter().copied() {
-            plan.report.items[index].kept =
-                self.links[end].ask(Volume(VolumeCommand::Commit), WORK_TIMEOUT).await?;
-            let late = self.replicate_restored(end, plan.volumes[index].id).await?;
-            self.user.warn(late).await;
-        }
-        if request.member.is_some() && request.rename.is_none() {
-            // The other members of the group may still await their data.
-            return Ok(());
-        }
-        backup::store(
-            &self.cx,
-            staged.iter().map(|(index, _)| backups::end_restore(plan.volumes[*index].id)).collect(),
-        )
-        .await
     }
 
     async fn await_restored(&self, plan: &Plan) -> Result<(), ApiError> {
-        let mut services: Vec<ServiceSpec> = plan.records.service_specs().cloned().collect();
+        let view = self.cx.map_view();
+        let mut services: Vec<ServiceSpec> = plan
+            .records
+            .service_specs()
+            .map(|planned| view.service(&planned.id).map_or(planned, |listed| &listed.spec).clone())
+            .collect();
         if services.is_empty() {
             services.extend(plan.volumes.iter().flat_map(|volume| self.cx.active_with(volume.id)));
         }
@@ -348,62 +277,8 @@ impl Coordinator {
                 self.user.run_on(master(&self.cx, volume.id)?, command, "restoring").await?;
             item.action = if item.kept.is_some() { Action::Replace } else { Action::Create };
         }
-        Ok(Restored { is_plan: request.is_plan, items: vec![item], stopped: Vec::new() })
+        Ok(Restored { is_plan: request.is_plan, items: vec![item], ..Restored::default() })
     }
-}
-
-fn make_plan(cx: &Context, selected: &Selected, backups: &Chosen) -> Result<Plan, ApiError> {
-    let (view, current, saved) = (cx.map_view(), definitions::capture(cx, None), &selected.saved);
-    let services = saved.service_specs().map(|service| draft(unit(service), service)).collect();
-    let ruled = saved.services.iter().filter(|service| !service.rules.is_empty());
-    let rules: rules::Rules =
-        ruled.map(|service| (unit(&service.spec).clone(), service.rules.clone())).collect();
-    let placer = rules::placer(cx, &Deployment { services, ..Deployment::default() }, &rules)?;
-    let ids = current.volumes.iter().map(|volume| volume.id);
-    let progress = |id| BACKUP_RESTORE.get(&view, &id).unwrap_or(Some(None));
-    let unfinished = ids.filter_map(|id| Some((id, progress(id)?))).collect();
-    let input = Input { selected, backups, current: &current, unfinished, now: cx.clock.wall() };
-    input.plan(placer, || cx.random10()).map_err(|error| match error.code {
-        ErrorCode::CannotPlace if !rules.is_empty() => {
-            error.hint("label the nodes to match, or add --ignore-placement")
-        }
-        _ => error,
-    })
-}
-
-fn require_consent(request: &Restore, plan: &Plan) -> Result<(), ApiError> {
-    let replaced = plan
-        .report
-        .items
-        .iter()
-        .find(|item| item.action == Action::Replace && !request.may_replace);
-    replaced.map_or(Ok(()), |item| {
-        Err(ApiError::new(ErrorCode::Busy, format!("{} {} already exists", item.kind, item.name))
-            .hint("add --replace, which keeps replaced data as a branch, or restore under another name with --as"))
-    })
-}
-
-/// A volume that is restored without its definitions must suit the present ones.
-fn check_layout(cx: &Context, request: &Restore, plan: &Plan) -> Result<(), ApiError> {
-    let view = cx.map_view();
-    let volume = request.selection.volume.as_ref().and_then(|name| view.volume_named(name));
-    let backup = plan.report.items.first().and_then(|item| item.backup.as_ref());
-    let (Some(volume), Some(backup)) = (volume, backup) else { return Ok(()) };
-    let (is_group, root) =
-        (!groups::members(&view, volume.id).is_empty(), groups::root_member(&view, volume.id));
-    let suits = match &request.member {
-        Some(_) => backup.is_group || request.member == root,
-        None => {
-            request.rename.is_some()
-                || view.service_with(&volume.id).is_none()
-                || backup.is_group == is_group
-                || root.is_some()
-        }
-    };
-    let text = format!("volume {} had other members when it was backed up", volume.name);
-    suits
-        .then_some(())
-        .ok_or_else(|| ApiError::new(ErrorCode::Usage, text).hint("restore its project with -p"))
 }
 
 fn summary(request: &Restore) -> String {

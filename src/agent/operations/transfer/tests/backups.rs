@@ -12,6 +12,8 @@ use crate::manifest::SecretValue;
 use crate::restic::{Access, Credentials, Key};
 use crate::transfer::backup::*;
 
+mod points;
+
 const KEY: &str = "a-recovery-key-only-for-tests";
 const SHOP: &str = "\
 services:
@@ -113,7 +115,11 @@ async fn contents(cluster: &TestCluster, prefix: &str) -> [String; 3] {
 
 /// A cluster with backups enabled, whose volumes say "one".
 async fn shop(file: &str) -> (TestCluster, TempDir) {
-    let (cluster, location) = (start(&["test"; 2]).await, tempfile::tempdir().unwrap());
+    shop_on(start(&["test"; 2]).await, file).await
+}
+
+async fn shop_on(cluster: TestCluster, file: &str) -> (TestCluster, TempDir) {
+    let location = tempfile::tempdir().unwrap();
     set_password(&cluster, "first").await;
     cluster.up(file).await;
     cluster.settle().await;
@@ -123,7 +129,7 @@ async fn shop(file: &str) -> (TestCluster, TempDir) {
         Enable { location: Some(access.location), key: Some(access.key), ..Enable::default() };
     assert_eq!(
         ask::<Enabled>(&cluster, BackupRequest::Enable(enable)).await.unwrap().nodes.len(),
-        2
+        cluster.nodes.len()
     );
     (cluster, location)
 }
@@ -388,13 +394,15 @@ async fn a_generated_key_is_returned_until_it_has_been_shown_as_root() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_newer_than_the_backup_keeps_its_service_stopped_as_root() {
+async fn a_member_that_is_newer_than_the_backup_goes_with_its_release_as_root() {
     let (cluster, _location) = shop(SHOP).await;
     back_up(&cluster, Selection::default()).await;
     cluster.up(&SHOP.replace("'logs:/logs'", "'logs:/logs', /new")).await;
     back_up(&cluster, volume("uploads")).await;
     let plan = Restore { selection: project(), is_plan: true, ..Restore::default() };
-    assert_eq!(restore(&cluster, &plan).await.unwrap().stopped, [name("db")]);
+    let plan = restore(&cluster, &plan).await.unwrap();
+    assert!(plan.stopped.is_empty() && plan.points[0].consistent, "{plan:?}");
+    assert!(plan.items.iter().any(|item| item.name == "db" && item.action == Action::Replace));
 }
 
 #[tokio::test]
@@ -434,4 +442,19 @@ async fn while_a_member_is_down_only_the_whole_project_is_restored_as_root() {
 
     restore(&cluster, &replace(project())).await.unwrap();
     assert_eq!(cluster.files("a", "/data"), ["saved"]);
+}
+
+#[tokio::test]
+async fn an_emptied_location_is_noticed_although_nothing_has_changed_as_root() {
+    let (cluster, location) = shop(SHOP).await;
+    back_up(&cluster, project()).await;
+    shell(location.path(), "rm */snapshots/*");
+    assert_eq!(back_up(&cluster, volume("uploads")).await.len(), 2, "with the definitions");
+    shell(location.path(), "rm -r ./*");
+    let error = ask::<Value>(&cluster, BackupRequest::Create(volume("uploads"))).await.unwrap_err();
+    assert!(error.hint.contains("backup enable"), "{error:?}");
+    let status = cluster.nodes[0].api.backups().await.unwrap();
+    assert!(status.repositories.iter().all(|row| row.age_ms.is_none()), "{status:?}");
+    ask::<Enabled>(&cluster, BackupRequest::Enable(Enable::default())).await.unwrap();
+    assert_eq!(back_up(&cluster, project()).await.len(), 3);
 }

@@ -1,0 +1,226 @@
+//! Projects are backed up and restored whole. These run in virtual time, with repositories in memory.
+
+use super::*;
+use crate::agent::backup::{self, point};
+use crate::agent::diagnosis::notifications;
+use crate::agent::operations::network_range;
+use crate::agent::wiring::testing::DUAL_STORAGE;
+use crate::api::{Destination, MoveRequest, NotifyRequest};
+
+async fn unscheduled(regions: &[&str], file: &str) -> TestCluster {
+    let cluster = TestCluster::in_regions(regions).await;
+    cluster.stop_task("backups");
+    shop_on(cluster, file).await.0
+}
+
+fn replace() -> Restore {
+    Restore { selection: project(), may_replace: true, ..Restore::default() }
+}
+
+async fn plan(cluster: &TestCluster) -> Seen<Restored> {
+    let asked = BackupRequest::Restore(Restore { is_plan: true, ..replace() });
+    Box::pin(request(cluster, Request::Backup(asked), Grant::default(), "")).await
+}
+
+async fn remove_project(cluster: &TestCluster) {
+    cluster.nodes[0].api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
+}
+
+fn with(services: &str) -> String {
+    SHOP.replace("volumes: {", &format!("{services}\nvolumes: {{"))
+}
+
+#[tokio::test]
+async fn the_schedule_backs_a_project_up_from_one_point() {
+    let (cluster, _) = shop_on(TestCluster::with_containers(2).await, SHOP).await;
+    let policy = Policy { every: Some(Duration::from_secs(20)), ..Policy::default() };
+    ask::<Enabled>(&cluster, BackupRequest::Enable(Enable { policy, ..Enable::default() }))
+        .await
+        .unwrap();
+    tokio::time::sleep(Duration::from_secs(70)).await;
+    let listed: BackupList =
+        ask(&cluster, BackupRequest::List(project(), Source::default())).await.unwrap();
+    assert!((6..=8).contains(&listed.backups.len()), "{listed:?}");
+    let seen = plan(&cluster).await;
+    let planned = seen.outcome.unwrap();
+    assert!(planned.points[0].consistent && planned.points[0].name.is_some(), "{}", seen.text);
+    let [first, second] = [0, 1].map(|index| planned.items[index].backup.as_ref().unwrap().taken);
+    assert_eq!(first, second);
+}
+
+#[tokio::test]
+async fn the_next_master_uploads_the_same_point_or_says_that_it_could_not() {
+    let cluster = unscheduled(&["test"; 3], SHOP).await;
+    back_up(&cluster, project()).await;
+    let cx = &cluster.nodes[0].cx;
+    let settings = backup::settings(cx).unwrap();
+    let volumes = point::covered(&cx.map_view()).remove(&name("test")).unwrap();
+    fill(&cluster, "point");
+    let uploads = point::take(cx, &settings, &name("test"), &volumes, "me").await.unwrap();
+    fill(&cluster, "later");
+    let moved = cluster.nodes[0].volume("uploads").id;
+    let from = cluster.master_of(moved).await.cx.me;
+    let to = cx.placement(moved).unwrap().replicas.into_iter().find(|node| *node != from).unwrap();
+    let asked = MoveRequest { service: name("web"), to: Destination::Node(cx.name_of(to)) };
+    cluster.nodes[0].api.move_service(asked, mpsc::channel(1).0).await.unwrap();
+    for (id, mut upload) in uploads {
+        if id != moved {
+            upload.snapshot = Some(cx.guid());
+        }
+        let master = &cluster.master_of(id).await.cx;
+        Box::pin(backup::job::upload_now(master, id, upload, backup::unobserved())).await.unwrap();
+    }
+    assert!(plan(&cluster).await.text.contains("not from one instant: volume db-volumes"));
+    let problems = format!("{:?}", cluster.nodes[0].api.status().await.unwrap().attention);
+    assert!(problems.contains("is not from one instant"), "{problems}");
+    restore(&cluster, &replace()).await.unwrap();
+    assert_eq!(contents(&cluster, "").await, ["later", "later", "point"]);
+}
+
+#[tokio::test]
+async fn the_code_goes_back_with_the_data_of_a_project() {
+    Box::pin(restore_after_a_migration(project())).await;
+}
+
+#[tokio::test]
+async fn the_code_goes_back_with_the_data_of_a_cluster() {
+    Box::pin(restore_after_a_migration(Selection::default())).await;
+}
+
+async fn restore_after_a_migration(selection: Selection) {
+    let cluster = unscheduled(&["test"; 2], &with("  app: {image: 'app:1'}")).await;
+    back_up(&cluster, project()).await;
+    cluster.up(&with("  app: {image: 'app:2'}\n  added: {image: app}")).await;
+    cluster.settle().await;
+    fill(&cluster, "migrated");
+    back_up(&cluster, volume("uploads")).await;
+    assert!(plan(&cluster).await.text.contains("has a newer backup"));
+    restore(&cluster, &Restore { selection, ..replace() }).await.unwrap();
+    assert_eq!(contents(&cluster, "").await, ["one"; 3]);
+    assert_eq!(cluster.nodes[0].service("app").engine.container().unwrap().image, "app:1");
+    assert!(cluster.nodes[0].cx.map_view().service_named(&name("added")).is_none());
+}
+
+#[tokio::test]
+async fn a_project_that_was_removed_and_deployed_again_finds_its_data() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    back_up(&cluster, volume("uploads")).await;
+    assert_eq!(restore(&cluster, &replace()).await.unwrap_err().code, ErrorCode::NotFound);
+    let first = back_up(&cluster, project()).await.pop().unwrap().origin.point;
+    fill(&cluster, "two");
+    back_up(&cluster, project()).await;
+    remove_project(&cluster).await;
+    cluster.up(SHOP).await;
+    cluster.settle().await;
+    back_up(&cluster, volume("uploads")).await;
+    restore(&cluster, &replace()).await.unwrap();
+    assert_eq!(contents(&cluster, "").await, ["two"; 3]);
+
+    let at = |at| Restore { source: Source { from: None, at }, leaves_stopped: true, ..replace() };
+    assert_eq!(
+        restore(&cluster, &at(Some("none".into()))).await.unwrap_err().code,
+        ErrorCode::Usage
+    );
+    assert!(restore(&cluster, &at(first)).await.unwrap().stopped.is_empty());
+    assert!(cluster.nodes[0].cx.map_view().services().all(|service| service.stopped));
+    assert_eq!(read(&cluster, "uploads", "-[a]*").await.unwrap(), "one");
+}
+
+#[tokio::test]
+async fn a_plain_directory_is_restored_outside_the_pool() {
+    let file = SHOP.replace("uploads: }", "uploads: {x-flocker: {storage: dir}}}");
+    let cluster = unscheduled(&[DUAL_STORAGE; 2], &file).await;
+    assert_eq!(
+        back_up(&cluster, project()).await.iter().filter(|backup| backup.is_outside_pool).count(),
+        1
+    );
+    ask::<BackupList>(&cluster, BackupRequest::Verify(project(), Source::default())).await.unwrap();
+    remove_project(&cluster).await;
+    // A start would convert the volume.
+    restore(&cluster, &Restore { leaves_stopped: true, ..replace() }).await.unwrap();
+    let id = cluster.nodes[0].volume("uploads").id;
+    assert!(cluster.master_of(id).await.cx.backend.outside_pool(id).is_some());
+    assert_eq!(read(&cluster, "uploads", "-[a]*").await.unwrap(), "one");
+}
+
+#[tokio::test]
+async fn a_job_that_has_never_run_lacks_no_data() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    cluster
+        .up(&with("  job: {image: app, volumes: [/a, /b], x-flocker: {schedule: '0 0 29 2 *'}}"))
+        .await;
+    back_up(&cluster, project()).await;
+    remove_project(&cluster).await;
+    let done = restore(&cluster, &replace()).await.unwrap();
+    assert!(done.stopped.is_empty() && done.missing.is_empty(), "{done:?}");
+}
+
+#[tokio::test]
+async fn a_member_with_an_older_backup_starts_last() {
+    let file = with("  node: {image: db, volumes: ['state:/state'], deploy: {replicas: 2}}")
+        .replace("{data:", "{state: , data:");
+    let cluster = unscheduled(&["test"; 2], &file).await;
+    for single in ["uploads", "db-volumes", "state-1", "state-2"] {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        back_up(&cluster, volume(single)).await;
+    }
+    let text = plan(&cluster).await.text;
+    assert!(text.contains("member node-1 ") && !text.contains("member node-2 "), "{text}");
+    assert!(!restore(&cluster, &replace()).await.unwrap().points[0].consistent);
+    cluster.settle().await;
+}
+
+#[tokio::test]
+async fn receivers_and_the_range_come_back_with_everything_but_not_in_a_drill() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    cluster.stop_task("notifications");
+    let cx = &cluster.nodes[0].cx;
+    let url = SecretValue::new("https://alerts.invalid/hook".into());
+    let add = NotifyRequest::Add { name: name("pager"), kind: None, url: url.clone() };
+    notifications::handle(cx, add).await.unwrap();
+    network_range::set(cx, "100.72.0.0/14", true).unwrap();
+    back_up(&cluster, project()).await;
+    remove_project(&cluster).await;
+    notifications::handle(cx, NotifyRequest::Remove { name: name("pager") }).await.unwrap();
+    network_range::set(cx, "100.76.0.0/14", true).unwrap();
+    let drill = restore(&cluster, &Restore { is_drill: true, is_plan: true, ..Restore::default() })
+        .await
+        .unwrap();
+    assert!(drill.items.iter().all(|item| item.kind != "receiver" && item.kind != "network"));
+    restore(&cluster, &Restore::default()).await.unwrap();
+    let now = capture(cx, None);
+    assert_eq!(now.receivers[0].url, url);
+    assert_eq!(now.network_range.unwrap(), "100.72.0.0/14");
+}
+
+#[tokio::test]
+async fn the_earlier_migration_runs_again_before_its_application_starts() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    let release = |tag| {
+        with(&format!(
+            "  migrate: {{image: 'app:{tag}', depends_on: [db]}}\n  \
+         app: {{image: 'app:{tag}', depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+        ))
+    };
+    let migrate = async || {
+        let (node, job) = cluster.running("migrate").await;
+        let others = cluster.instances("app").await.len();
+        node.engine.exit(job.service, 0);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        others
+    };
+    cluster.up(&release(1)).await;
+    migrate().await;
+    back_up(&cluster, project()).await;
+    cluster.up(&release(2)).await;
+    migrate().await;
+    let asked = replace();
+    // The second time, the definitions are the same.
+    for _ in 0..2 {
+        let (done, others) = tokio::join!(restore(&cluster, &asked), migrate());
+        done.unwrap();
+        assert_eq!(others, 0);
+        assert_eq!(cluster.instances("app").await.len(), 1);
+        assert_eq!(cluster.nodes[0].service("app").engine.container().unwrap().image, "app:1");
+    }
+}
