@@ -171,6 +171,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Doctor(args) => commands::doctor::run(context, &args).await,
         Command::Status(args) => commands::status::run(context, &args).await,
         Command::Deploy(args) => deploy::deploy(context, &args).await,
+        Command::History => commands::rollback::history(context).await,
         Command::Rollback(args) => commands::rollback::run(context, &args).await,
         Command::Compose(command) => Box::pin(projects::run(context, command)).await,
         Command::Service(args) => commands::service(context, &args).await,

@@ -140,9 +140,12 @@ pub(super) enum Command {
     /// Create or update services, volumes and routes from a Compose file.
     #[command(long_about = help::DEPLOY, after_long_help = help::deploy())]
     Deploy(Deploy),
-    /// Roll a service back to an earlier definition.
+    /// Roll a service or a whole project back to an earlier definition.
     #[command(long_about = help::ROLLBACK, after_long_help = help::rollback())]
     Rollback(services::Rollback),
+    /// List a project's releases and restore points.
+    #[command(after_long_help = help::history())]
+    History,
     #[command(flatten)]
     Compose(projects::Compose),
     /// Manage services: list, inspect, stop, start, read logs and run commands.
@@ -247,7 +250,7 @@ impl Command {
     /// Whether `-p` has a meaning for it.
     pub(super) const fn takes_project(&self) -> bool {
         match self {
-            Self::Deploy(_) | Self::Rollback(_) | Self::Compose(_) => true,
+            Self::Deploy(_) | Self::Rollback(_) | Self::History | Self::Compose(_) => true,
             Self::Service(_) | Self::Secret(_) | Self::Move(_) | Self::Snapshot(_) => true,
             Self::Volume(volume) => !matches!(volume, Volume::One(snapshots::Volume::Create(_))),
             Self::Route(_) | Self::Https(https::Https::Enable(_)) => true,

@@ -257,6 +257,17 @@ impl Mesh {
         self.deploy_text(node, &manifest(&[&binary, "tally"], &[], snapshot_every)).await
     }
 
+    /// As [`Self::deploy_at`], as single edits instead of a project's release.
+    ///
+    /// # Errors
+    /// If it is refused.
+    pub async fn edit_at(&self, node: usize, snapshot_every: Duration) -> Result<DeployReply> {
+        let binary = self.binary.display().to_string();
+        let text = manifest(&[&binary, "tally"], &[], snapshot_every);
+        let deployment = flocker::manifest::parse("chaos", text.as_bytes(), &|_| None)?;
+        Ok(self.nodes.get(node).context("no such node")?.client().deploy(deployment).await?)
+    }
+
     /// Has the first node deploy the service with this command and environment.
     ///
     /// # Errors

@@ -73,7 +73,7 @@ async fn is_everywhere(mesh: &Mesh, snapshot_every: Duration) -> Result<()> {
     }
     tokio::time::sleep(SETTLED).await;
     for node in 0..NODES.len() {
-        let reply = mesh.deploy_at(node, snapshot_every).await?;
+        let reply = mesh.edit_at(node, snapshot_every).await?;
         let same = reply.changes.iter().all(|change| change.change == ChangeKind::Unchanged);
         ensure!(same, "{} had another: {reply:?}", mesh.nodes()[node].name());
     }
@@ -100,7 +100,7 @@ async fn until(
 
 async fn made_when_the_master_is_back(mesh: &mut Mesh) -> Result<()> {
     let left = leave_one(mesh).await?;
-    let reply = mesh.deploy_at(left, SECOND).await?;
+    let reply = mesh.edit_at(left, SECOND).await?;
     ensure!(reply.warnings.iter().any(|line| line.contains("flocker pending ls")), "{reply:?}");
     let edits = waiting(mesh, left).await?;
     ensure!(edits.len() == 1 && edits[0].refused.is_none(), "{edits:?}");
@@ -115,13 +115,13 @@ async fn made_when_the_master_is_back(mesh: &mut Mesh) -> Result<()> {
 
 async fn refused_over_an_edit_that_was_not_seen(mesh: &mut Mesh) -> Result<()> {
     let left = leave_one(mesh).await?;
-    mesh.deploy_at(left, FIRST).await?;
+    mesh.edit_at(left, FIRST).await?;
     mesh.node_mut(left)?.kill().await?;
     let others = || (0..NODES.len()).filter(move |node| *node != left);
     start(mesh, others()).await?;
     let other = others().next().context("another node")?;
     mesh.until(other, PATIENCE, "it is served again", |s| running_on(s).is_some()).await?;
-    let reply = mesh.deploy_at(other, THIRD).await?;
+    let reply = mesh.edit_at(other, THIRD).await?;
     ensure!(waiting(mesh, other).await?.is_empty(), "{reply:?}");
     start(mesh, [left].into_iter()).await?;
     let refused = |edits: &[PendingEdit]| edits.first().is_some_and(|it| it.refused.is_some());

@@ -11,6 +11,7 @@
 pub mod attach;
 mod backups;
 pub mod bundles;
+mod caller;
 pub mod conflicts;
 mod connections;
 pub use conflicts as care;
@@ -25,11 +26,13 @@ mod names;
 mod network;
 pub mod nodes;
 mod notifications;
+mod operation_records;
 pub mod placement;
 mod problems;
 pub mod projects;
 pub mod promote;
 pub mod recovery;
+pub mod releases;
 pub mod requests;
 pub mod revisions;
 pub mod routes;
@@ -44,6 +47,7 @@ pub mod volumes;
 pub use attach::{AttachRequest, AttachTo, Duplex};
 pub use backups::{BackupRepository, BackupStatus};
 pub use bundles::{BundleReply, BundleRequest};
+pub use caller::caller;
 pub use conflicts::{
     ConflictList, FieldConflict, FieldValue, MapReply, MapRequest, NameConflict, PendingEdit,
     PendingList, QuarantineList, QuarantinedRecord, Settled, UnreadableRecord,
@@ -62,6 +66,7 @@ pub use nodes::{
     NodeRemove, NodeRemoved, NodeState, NodeVolume,
 };
 pub use notifications::{NotifyRequest, ReceiverKind, ReceiverList, ReceiverStatus};
+pub use operation_records::OperationRecord;
 pub use placement::{
     Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
     RebalanceMode,
@@ -72,6 +77,7 @@ pub use projects::{
 };
 pub use promote::{PromoteRequest, Promoted};
 pub use recovery::{RecoveryPlan, VolumeRecovery};
+pub use releases::{ProjectHistory, ReleaseEntry, ReleaseReply, RestorePointEntry};
 pub use requests::{
     Change, ChangeKind, ChangedRecord, DeployReply, DeployRequest, Destination, Forecast,
     MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList, StepState, Version,
@@ -168,6 +174,20 @@ pub trait Operations: TokenOperations + NodeOperations {
         _directory: Option<String>,
     ) -> Result<ProjectReply, ApiError> {
         self.deploy_project(request).await
+    }
+
+    /// As [`Self::deploy_project_from`], with the number of the release.
+    async fn release_project(
+        &self,
+        request: ProjectRequest,
+        directory: Option<String>,
+    ) -> Result<ReleaseReply, ApiError> {
+        Ok(ReleaseReply::new(self.deploy_project_from(request, directory).await?, None))
+    }
+
+    /// The releases and restore points of a project.
+    async fn history(&self, _project: Name) -> Result<ProjectHistory, ApiError> {
+        Err(ApiError::internal("this agent does not support releases"))
     }
 
     /// The state of the backups.

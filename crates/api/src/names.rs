@@ -52,6 +52,9 @@ pub struct ProjectNames {
     pub volumes: BTreeMap<Name, VolumeLocation>,
     /// Its secrets.
     pub secrets: BTreeMap<SecretName, SecretName>,
+    /// The number of its last deployment, removal, rollback or restore.
+    #[serde(default)]
+    pub release: Option<u32>,
 }
 
 impl ProjectNames {
@@ -67,6 +70,7 @@ impl ProjectNames {
         Self {
             name: project.name.clone(),
             directory: None,
+            release: None,
             services: project.services.clone(),
             volumes: project.volumes.iter().map(locate).collect(),
             secrets: project.secrets.clone(),

@@ -1,49 +1,62 @@
-//! Writes a planned deployment to the map, and removes services.
+//! Deploys and removes services. A project changes through a [`release`], which [`converge`] applies; this
+//! file writes the services that belong to no project.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flocker_base::Name;
+use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
-use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
+use flocker_gossip::model::{RouteKey, ServiceSpec};
 
 pub(crate) mod bundles;
+pub(crate) mod converge;
+pub(crate) mod history;
 pub(crate) mod image_pins;
 pub(crate) mod project_clones;
 pub(crate) mod project_files;
 pub(crate) mod project_images;
+mod project_release;
 pub(crate) mod project_removal;
+pub(crate) mod project_rollback;
 pub(crate) mod projects;
 pub(crate) mod registry_logins;
+pub(crate) mod release;
+pub(crate) mod replacement;
 pub(crate) mod rules;
 pub(crate) mod secret_updates;
 pub(crate) mod spec_diff;
+pub(crate) mod waiting;
 
 use self::rules::{RuleChange, Rules};
 use super::{reruns, revisions, secrets, services};
 use crate::agent::context::Context;
-use crate::agent::deploy::project::history::History;
+use crate::agent::context::operation::Operation;
 use crate::agent::deploy::{self, Existing};
+use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::state::saved_secrets;
 use crate::agent::volume::pending_edits::{self, Outcome, waits};
 use crate::api::{ApiError, DeployReply, ErrorCode, Removed};
 use crate::manifest::Deployment;
 
-/// Plans a deployment and writes it. The project's record comes first, so that what is created has an owner.
-pub(crate) async fn apply(
+/// Continues a deployment, removal or rollback of a project whose agent has died.
+pub(crate) async fn resume(cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
+    let Subject::Project(project) = op.subject() else { return Ok(()) };
+    converge::run(cx, &project, false).await?;
+    match op.kind() {
+        Kind::Rollback => Box::pin(project_rollback::resume(cx, op)).await,
+        Kind::Down => Box::pin(project_removal::resume(cx, op)).await,
+        _ => Ok(()),
+    }
+}
+
+/// Plans a deployment without a project, and writes it.
+async fn apply(
     cx: &Arc<Context>,
     deployment: &Deployment,
-    project: Option<(&ProjectSpec, &History)>,
-    policies: &BTreeMap<Name, UpdatePolicy>,
-    rules: &Rules,
 ) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
-    let (plan, existing) = services::plan_records(cx, deployment, rules)?;
-    let policy_only = plan.policy_only(&existing);
+    let rules = &Rules::new();
+    let (plan, _) = services::plan_records(cx, deployment, rules)?;
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
-    if let Some((record, history)) = project {
-        projects::write(cx, record, Some(history)).await?;
-    }
-    revisions::prepare(cx, (deployment, policies), &plan.services)?;
+    revisions::prepare(cx, deployment)?;
     // Secrets come before those who read them.
     secret_updates::of_deployment(cx, secrets, deployment, &plan.services).await.write(cx)?;
     changes.extend(plan.changes);
@@ -97,11 +110,7 @@ pub(crate) async fn apply(
         warnings.push(shrink(cx, &member).await?);
     }
     cx.wake.for_all();
-    let mut reply = DeployReply { changes, warnings };
-    if project.is_some() {
-        reruns::rerun_exited(cx, &mut reply, &policy_only).await?;
-    }
-    Ok((reply, ruled))
+    Ok((DeployReply { changes, warnings }, ruled))
 }
 
 /// Removes a service that no other links to.
@@ -131,18 +140,26 @@ pub(crate) async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, 
              {number}"
         )));
     }
+    forget_traces(cx, spec.id).await?;
+    let routes = keys.iter().map(RouteKey::to_string).collect();
+    let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
+    Ok(Removed { service, routes, volume_kept: volume })
+}
+
+/// Removes the routes, progress and saved secrets of a service that has been deleted.
+async fn forget_traces(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
     // Whoever deploys it again here must not find it unchanged.
-    cx.until_map(|map| map.service(&spec.id).is_none()).await;
-    let progress = cx.map_view().progress(&spec.id).map(|_| Edit::DeleteProgress(spec.id));
-    let edits = keys.iter().cloned().map(Edit::DeleteRoute).chain(progress).collect::<Vec<_>>();
-    let saved: Vec<_> = saved_secrets::of(&view, spec.id).map(|saved| saved.removal()).collect();
+    cx.until_map(|map| map.service(&service).is_none()).await;
+    let view = cx.map_view();
+    let routes = view.routes().filter(|route| route.service == service);
+    let mut edits: Vec<_> = routes.map(|route| Edit::DeleteRoute(route.key.clone())).collect();
+    edits.extend(view.progress(&service).map(|_| Edit::DeleteProgress(service)));
+    let saved: Vec<_> = saved_secrets::of(&view, service).map(|saved| saved.removal()).collect();
     if !edits.is_empty() || !saved.is_empty() {
         cx.map.edit_annotated(&edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
     }
     cx.wake.for_all();
-    let routes = keys.iter().map(RouteKey::to_string).collect();
-    let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
-    Ok(Removed { service, routes, volume_kept: volume })
+    Ok(())
 }
 
 /// Whether a service would miss this one. Members of one set come and go together.
@@ -156,15 +173,21 @@ fn links_to(user: &ServiceSpec, service: &ServiceSpec) -> bool {
 /// Removes a member that its set no longer has, and says what became of its volume.
 pub(crate) async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String, ApiError> {
     match remove(cx, member).await {
-        Ok(Removed { service, volume_kept: Some(volume), .. }) => Ok(format!(
-            "{service} was removed; its volume {volume} is kept and is reused if the set grows. \
-             To delete it: flocker volume rm {volume}"
-        )),
-        Ok(Removed { service, .. }) => Ok(format!("{service} was removed")),
+        Ok(removed) => Ok(shrunk(&removed.service, removed.volume_kept.as_ref())),
         Err(error) if error.code == ErrorCode::TimedOut => {
             Ok(format!("{}; {}", error.message, error.hint))
         }
         Err(error) => Err(error),
+    }
+}
+
+fn shrunk(member: &Name, volume: Option<&Name>) -> String {
+    match volume {
+        Some(volume) => format!(
+            "{member} was removed; its volume {volume} is kept and is reused if the set grows. \
+             To delete it: flocker volume rm {volume}"
+        ),
+        None => format!("{member} was removed"),
     }
 }
 
@@ -189,8 +212,7 @@ pub(crate) async fn deploy(
     let mut warnings = deploy::check_volumes_stay(&deployment, &existing(cx))?;
     Box::pin(cx.fetches.check(cx, &deployment)).await?;
     warnings.extend(image_pins::pin(cx, &mut deployment, false).await);
-    let applied = apply(cx, &deployment, None, &BTreeMap::new(), &Rules::new()).await;
-    let (mut reply, ruled) = applied?;
+    let (mut reply, ruled) = apply(cx, &deployment).await?;
     rules::report(&ruled, &mut reply);
     reply.warnings.extend(warnings);
     Ok(reply)

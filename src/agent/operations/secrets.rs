@@ -12,6 +12,7 @@ use flocker_proxy::{Certificate, SshKey};
 
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
+use crate::agent::state::annotations::SECRET_GENERATION;
 use crate::agent::state::saved_secrets;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ErrorCode, SecretChanged, SecretList, SecretReply,
@@ -56,7 +57,11 @@ pub(crate) fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply
 fn replace(cx: &Context, name: &SecretName, edits: &[Edit]) -> Result<(), ApiError> {
     let view = cx.map_view();
     let saved = saved_secrets::all(&view).filter(|saved| saved.name == *name);
-    let saved: Vec<_> = saved.map(|saved| saved.removal()).collect();
+    let mut saved: Vec<_> = saved.map(|saved| saved.removal()).collect();
+    if view.projects().any(|project| project.secrets.values().any(|own| own == name)) {
+        let generation = SECRET_GENERATION.readable(&view, name).unwrap_or(0);
+        saved.push(SECRET_GENERATION.set(name, &generation.wrapping_add(1)));
+    }
     if !edits.is_empty() || !saved.is_empty() {
         cx.map.edit_annotated(edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
     }

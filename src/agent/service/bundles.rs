@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::replica_nodes;
+use crate::agent::state::releases::Retained;
 use crate::agent::state::stateless::definition;
 use crate::agent::state::{lifecycle, updates};
 use crate::supervisor::Supervisor;
@@ -130,7 +131,8 @@ async fn collect(cx: &Context) -> anyhow::Result<()> {
     let earlier = view.services().flat_map(|it| updates::history(&view, it.spec.id));
     let all =
         view.services().map(|it| &it.spec).chain(&fallbacks).chain(earlier.map(|it| &it.spec));
-    let mounts = all.flat_map(|it| &it.options().mounts);
+    let mut retained = Retained::default();
+    let mounts = all.chain(retained.read(&view)).flat_map(|it| &it.options().mounts);
     let used: BTreeSet<BundleId> = mounts.filter_map(|it| it.bundle().cloned()).collect();
     let (store, now) = (Arc::clone(&cx.bundles), cx.clock.wall());
     if let Err(error) = spawn_blocking(move || store.collect(&used, now)).await? {

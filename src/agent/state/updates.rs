@@ -22,8 +22,8 @@ use crate::engine::Ended;
 /// The revisions that are kept of one service, and how many of those keep their snapshot.
 const MAX_REVISIONS: usize = 5;
 const MAX_SNAPSHOTS: usize = 3;
-/// Their size as JSON. A record of the map has to hold the values of concurrent writers too.
-const MAX_HISTORY_BYTES: usize = 48 << 10;
+/// Their size as JSON. They share one record of the map with the definition that runs while an update waits.
+const MAX_HISTORY_BYTES: usize = 20 << 10;
 /// An update that follows a failed one within this time counts as its retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// A start that fails this often fails the update. One failure may be the node's fault.

@@ -59,12 +59,17 @@ pub(super) async fn run<T: DeserializeOwned>(
         // On a node, the agent searches the same Docker with the rights that this user may lack.
         (is_remote || docker::answers(&socket).await).then_some(socket)
     };
-    let is_read_only = matches!(request, Request::Inspect { .. });
+    // The agent undoes nothing of these, so Ctrl-C ends the command at once, with this hint.
+    let hint = match request {
+        Request::Inspect { .. } => Some(NOTHING_CHANGED),
+        Request::Rollback(_) => Some(MAY_GO_ON),
+        _ => None,
+    };
     agent.send(Signal::Request(Box::new(request))).await;
     let following = async {
-        let following = follow(context, agent, signals, !is_read_only);
-        let outcome = if is_read_only {
-            unless_interrupted(following, NOTHING_CHANGED).await
+        let following = follow(context, agent, signals, hint.is_none());
+        let outcome = if let Some(hint) = hint {
+            unless_interrupted(following, hint).await
         } else {
             following.await
         };

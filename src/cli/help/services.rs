@@ -39,7 +39,15 @@ so a second rollback undoes the first. The next deployment applies its file agai
 
 The service's data is not changed. With --data, its volume is restored to the snapshot taken when \
 that revision was replaced, and later writes are kept as a branch. The last three revisions have \
-a snapshot.";
+a snapshot.
+
+With --all, the whole project returns to a release that 'flocker history' lists. With --data too, \
+it is stopped, its present data is kept as a restore point, and its volumes return to the restore \
+point from before the last release, or from before the first attempt if that was retried.";
+
+pub(in crate::cli) fn history() -> String {
+    page(&[("Show who changed what, and when:", "flocker history -p shop")], &[NoAgent, NotFound])
+}
 
 pub(in crate::cli) fn rollback() -> String {
     page(
@@ -47,6 +55,7 @@ pub(in crate::cli) fn rollback() -> String {
             ("Undo the last update:", "flocker rollback web"),
             ("List the revisions:", "flocker rollback db --list"),
             ("Undo a migration too:", "flocker rollback db --to 3 --data"),
+            ("Undo a release and its migration:", "flocker rollback --all --data"),
         ],
         &[NoAgent, NotFound, TimedOut, Busy],
     )

@@ -1,5 +1,6 @@
 //! The client's calls about Compose projects.
 
+use flocker_base::Name;
 use flocker_manifest::Deployment;
 use flocker_manifest::project::Storage;
 use flocker_model::RestartPolicy;
@@ -12,6 +13,7 @@ use crate::error::{ApiError, ErrorCode};
 use crate::local_data::LocalDataList;
 use crate::names::ClusterNames;
 use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
+use crate::releases::{ProjectHistory, ReleaseReply};
 use crate::requests::DeployReply;
 
 /// How the server's error for an unknown route begins.
@@ -73,6 +75,32 @@ impl Client {
     /// # Errors
     /// As [`Self::status`].
     pub async fn deploy_project(&self, request: &ProjectRequest) -> Result<ProjectReply, ApiError> {
+        Ok(self.release_project(request).await?.reply)
+    }
+
+    /// The releases and restore points of a project.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn history(&self, project: &Name) -> Result<ProjectHistory, ApiError> {
+        let path = format!("/v1/projects/{project}/history");
+        match self.call(Method::GET, &path, None::<&()>, Effect::Reads).await {
+            Err(error) if is_unknown_route(&error) => {
+                Err(ApiError::new(ErrorCode::Usage, "the agent is too old for this command")
+                    .hint("restart it with release 0.4 or later: see 'flocker version'"))
+            }
+            history => history,
+        }
+    }
+
+    /// As [`Self::deploy_project`], with the number of the release.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn release_project(
+        &self,
+        request: &ProjectRequest,
+    ) -> Result<ReleaseReply, ApiError> {
         let effect = if request.plan { Effect::Reads } else { Effect::Changes };
         let mut path = "/v1/projects".to_owned();
         if let Some(directory) = &self.directory {
@@ -81,7 +109,7 @@ impl Client {
         }
         match self.call(Method::POST, &path, Some(request), effect).await {
             Err(error) if is_unknown_route(&error) && fits_old_agent(request) => {
-                self.deploy_without_project(request).await
+                Ok(ReleaseReply::new(self.deploy_without_project(request).await?, None))
             }
             reply => reply.map_err(explain),
         }

@@ -37,6 +37,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/placement"),
     ("POST", "/v1/projects"),
     ("POST", "/v1/projects/down"),
+    ("GET", "/v1/projects/{name}/history"),
     ("POST", "/v1/bundles"),
     ("POST", "/v1/deploy"),
     ("POST", "/v1/plan"),

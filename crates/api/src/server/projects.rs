@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::response::Response;
 use axum::routing::{get, post};
+use flocker_base::Name;
 use serde::Deserialize;
 
 use super::{Envelopeless, Server, Shared, answer};
@@ -24,6 +25,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route("/v1/projects", get(list).post(deploy))
         .route("/v1/projects/down", post(down))
+        .route("/v1/projects/{name}/history", get(history))
         .route("/v1/names", get(names))
         .route("/v1/backups", get(backups))
         .route("/v1/local-data", get(local_data))
@@ -39,6 +41,13 @@ async fn bundle(State(server): Shared, request: Request) -> Response {
 
 async fn list(State(server): Shared) -> Response {
     answer(server.within_deadline(server.operations.projects()).await)
+}
+
+async fn history(State(server): Shared, Path(name): Path<String>) -> Response {
+    match Name::new(name) {
+        Ok(name) => answer(server.within_deadline(server.operations.history(name)).await),
+        Err(why) => answer::<Envelopeless>(Err(ApiError::new(ErrorCode::Usage, why.to_string()))),
+    }
 }
 
 async fn backups(State(server): Shared) -> Response {
@@ -71,7 +80,7 @@ async fn deploy(State(server): Shared, request: Request) -> Response {
         (Err(error), _) | (_, Err(error)) => return answer::<Envelopeless>(Err(error)),
     };
     let (operations, is_plan) = (Arc::clone(&server.operations), body.plan);
-    let work = async move { operations.deploy_project_from(body, directory).await };
+    let work = async move { operations.release_project(body, directory).await };
     answer(if is_plan { server.within_deadline(work).await } else { server.to_the_end(work).await })
 }
 

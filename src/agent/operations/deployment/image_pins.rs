@@ -61,6 +61,20 @@ async fn ask(cx: &Context, node: StoreId, images: &[String], tag: bool) -> Vec<(
     found
 }
 
+/// Whether a container's image can be pulled, or a live node has it.
+pub(super) async fn is_available(cx: &Context, container: &ContainerSpec) -> bool {
+    if container.pin.as_ref().is_none_or(ImagePin::is_from_registry) {
+        return true;
+    }
+    let image = [container.pinned_image()];
+    for node in [cx.me].into_iter().chain(cx.live_peers()) {
+        if !ask(cx, node, &image, false).await.is_empty() {
+            return true;
+        }
+    }
+    false
+}
+
 /// Chooses among the images that nodes have under one tag. In this order:
 ///
 /// 1. at the first deployment, or with `pull_policy: always`, the image of the node `me`;

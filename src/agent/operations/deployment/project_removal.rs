@@ -6,17 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::Name;
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ProjectSpec, ProjectVolume, ServiceSpec, VolumeSpec};
 use tokio::sync::mpsc;
 
-use super::forget;
+use super::converge;
 use super::projects::{list, made, mesh, write};
+use super::release::{Draft, after_change};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
+use crate::agent::context::operation::{self, Operation};
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::{self, relative};
 use crate::agent::deploy::project::{self, endpoints, set_of, unit};
 use crate::agent::snapshot::{members, trash};
+use crate::agent::state::operation_records::{Kind, Subject};
+use crate::agent::state::releases::{self, Cause};
 use crate::agent::state::{self, groups};
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, DeployReply, DownRequest, ErrorCode, Progress,
@@ -28,7 +33,32 @@ const TRASH_TIME: Duration = Duration::from_secs(7 * 86_400);
 
 pub(crate) async fn down(cx: &Arc<Context>, request: DownRequest) -> Result<DeployReply, ApiError> {
     require_member(cx)?;
-    let _turn = cx.project_edits.lock().await;
+    let flag = if request.volumes { " --volumes" } else { "" };
+    let command = format!("flocker down -p {}{flag}", request.project);
+    let subject = Subject::Project(request.project.clone());
+    let op = operation::begin(cx, subject, Kind::Down, command).await?;
+    op.set_parameters(&request)?;
+    let result = Box::pin(down_in(cx, &op, request)).await;
+    op.end(result).await
+}
+
+/// Removes the volumes of an interrupted `down`, if its release was committed and is still the current one.
+pub(super) async fn resume(cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
+    let request: DownRequest = op.parameters()?;
+    let current = releases::current(&cx.map_view(), &request.project);
+    if request.volumes && current.is_some_and(|release| release.cause == Cause::Down) {
+        Box::pin(down_in(cx, op, request)).await?;
+    }
+    Ok(())
+}
+
+/// As [`down`], within an operation on the project.
+pub(crate) async fn down_in(
+    cx: &Arc<Context>,
+    op: &Operation,
+    request: DownRequest,
+) -> Result<DeployReply, ApiError> {
+    converge::run(cx, &request.project, false).await?;
     let mesh = mesh(cx, |_| true);
     let existing = &mesh.existing;
     let (own, others): (Vec<_>, Vec<_>) =
@@ -47,9 +77,24 @@ pub(crate) async fn down(cx: &Arc<Context>, request: DownRequest) -> Result<Depl
     let services: Vec<ServiceSpec> = existing.services.values().filter(is_own).cloned().collect();
     project::check_unlinked(&services, existing.services.values())?;
     remember_mounts(cx, &request.project).await?;
-    let mut reply = DeployReply { changes: Vec::new(), warnings: Vec::new() };
+    let view = cx.map_view();
+    let mut reply = DeployReply { changes: removals(&view, &services), warnings: Vec::new() };
     let ports = endpoints::port_changes(&mesh, &record, &Vec::from_iter(record.services.values()));
-    remove_services(cx, record.clone(), &services, &mut reply).await?;
+    let mut draft = Draft::new(&view, &request.project, Cause::Down);
+    draft.wanted.project = record.clone();
+    draft.wanted.services.clear();
+    draft.wanted.routes.retain(|_, route| !route.is_from_file);
+    if let Some(delay) = Box::pin(draft.commit(cx, op)).await?.delay {
+        let hint = if request.volumes {
+            "repeat this then, to remove the volumes"
+        } else {
+            "see flocker status"
+        };
+        return Err(ApiError::new(ErrorCode::TimedOut, delay).hint(hint));
+    }
+    if request.volumes && op.kind() == Kind::Down {
+        op.step("volumes").await.map_err(after_change)?;
+    }
     reply.changes.extend(ports.into_iter().filter(|it| it.change == ChangeKind::Removed).map(made));
     let names: BTreeSet<&Name> = record.volumes.values().filter(|_| request.volumes).collect();
     for volume in names.into_iter().filter_map(|name| existing.volumes.get(name)) {
@@ -57,7 +102,7 @@ pub(crate) async fn down(cx: &Arc<Context>, request: DownRequest) -> Result<Depl
             Err(error) if error.code == ErrorCode::Busy => {
                 reply.warnings.push(format!("{error}, so it is kept"));
             }
-            removed => removed?,
+            removed => removed.map_err(after_change)?,
         }
     }
     Ok(reply)
@@ -120,7 +165,7 @@ async fn remove_volume(
 }
 
 /// Removes members of a group, and takes them out of their project's record. The caller holds
-/// the lock on projects.
+/// an operation on the project.
 pub(crate) async fn remove_members(
     cx: &Arc<Context>,
     volume: &VolumeSpec,
@@ -146,30 +191,15 @@ pub(crate) async fn remove_members(
     Ok(done)
 }
 
-/// Removes services of a project and frees their names. If one cannot be removed now, the others still
-/// are, and its error is returned.
-pub(crate) async fn remove_services(
-    cx: &Context,
-    mut record: ProjectSpec,
-    services: &[ServiceSpec],
-    reply: &mut DeployReply,
-) -> Result<(), ApiError> {
-    let mut failure = None;
+/// The lines that report the removal of these services with their routes.
+pub(super) fn removals(view: &MapView, services: &[ServiceSpec]) -> Vec<Change> {
+    let mut changes = Vec::new();
     for service in services {
-        match forget(cx, service).await {
-            Ok(removed) => {
-                reply.changes.push(removal(ChangedRecord::Service, removed.service.to_string()));
-                let routes = removed.routes.into_iter();
-                reply.changes.extend(routes.map(|route| removal(ChangedRecord::Route, route)));
-            }
-            Err(error) => failure = failure.or(Some(error)),
-        }
+        changes.push(removal(ChangedRecord::Service, service.name.to_string()));
+        let routes = view.routes().filter(|route| route.service == service.id);
+        changes.extend(routes.map(|route| removal(ChangedRecord::Route, route.key.to_string())));
     }
-    let left: BTreeSet<Name> = cx.map_view().services().map(|it| unit(&it.spec).clone()).collect();
-    record.services.retain(|_, name| left.contains(name));
-    record.endpoints.retain(|key, _| record.services.contains_key(key));
-    write(cx, &record, None).await?;
-    failure.map_or(Ok(()), Err)
+    changes
 }
 
 const fn removal(record: ChangedRecord, name: String) -> Change {

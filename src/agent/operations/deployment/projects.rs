@@ -2,6 +2,7 @@
 //! inspects images and writes.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use flocker_base::Name;
@@ -9,15 +10,17 @@ use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{ProjectSpec, UpdatePolicy};
 
 use super::project_images::{self, inspect};
-use super::project_removal::remove_services;
+use super::project_release::Deployed;
+use super::release::after_change;
 use super::spec_diff::{changes, of_updates};
 use super::{
-    apply, bundles, existing, image_pins, project_clones, project_files, registry_logins, rules,
+    bundles, converge, existing, image_pins, project_clones, project_files, registry_logins, rules,
 };
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
+use crate::agent::context::operation::{self, Operation};
 use crate::agent::deploy::project::cloning::{self, Cloning};
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::MountChange;
@@ -31,9 +34,11 @@ use crate::agent::operations::services;
 use crate::agent::state;
 use crate::agent::state::annotations::PROJECT;
 use crate::agent::state::lifecycle::{named, schedule};
+use crate::agent::state::operation_records::{Kind, Subject};
 use crate::api::{
-    ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, ErrorCode, FieldChange, PlanReply,
-    PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
+    ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, DeployReply, ErrorCode, FieldChange,
+    PlanReply, PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
+    ReleaseReply,
 };
 use crate::manifest::Deployment;
 
@@ -84,6 +89,7 @@ pub(crate) fn names(cx: &Context) -> ClusterNames {
             }
         }
         project.directory = history.directory;
+        project.release = state::releases::requested(&view, &project.name).map(|id| id.number);
     }
     names
 }
@@ -164,6 +170,7 @@ impl<'a> Setting<'a> {
         warnings.extend(self.cloning.warnings.iter().chain(&self.warning).cloned());
         let known = || self.history.as_ref()?.directory.clone();
         resolution.history.directory = self.directory.map(str::to_owned).or_else(known);
+        crate::agent::operations::isolation::for_deployment(cx, &request.project, &mut resolution)?;
         Ok(resolution)
     }
 }
@@ -182,35 +189,81 @@ pub(crate) async fn deploy(
     cx: &Arc<Context>,
     mut request: ProjectRequest,
     origin: Origin<'_>,
+) -> Result<ReleaseReply, ApiError> {
+    let images = match Box::pin(prepare(cx, &mut request, origin)).await? {
+        ControlFlow::Continue(images) => images,
+        ControlFlow::Break(reply) => return Ok(ReleaseReply::new(reply, None)),
+    };
+    let project = request.project.name.clone();
+    let command = format!("flocker deploy -p {project}");
+    let op = operation::begin(cx, Subject::Project(project.clone()), Kind::Deploy, command).await?;
+    let result = Box::pin(deploy_prepared(cx, &op, request, origin, &images)).await;
+    let release = state::releases::requested(&cx.map_view(), &project).map(|id| id.number);
+    Ok(ReleaseReply::new(op.end(result).await?, release))
+}
+
+/// As [`deploy`], within an operation on the project.
+pub(crate) async fn deploy_in(
+    cx: &Arc<Context>,
+    op: &Operation,
+    mut request: ProjectRequest,
+    origin: Origin<'_>,
 ) -> Result<ProjectReply, ApiError> {
-    require_member(cx)?;
-    let mut images = inspect(cx, &request.project.deployment).await;
-    if !request.plan {
-        // A project that is refused fetches nothing.
-        let mut trial = request.clone();
-        let setting = Setting::new(cx, &mut trial, origin.directory)?;
-        project_clones::snapshots(cx, &request, &setting.cloning).await?;
-        registry_logins::check(&request.logins)?;
-        let trial = setting.resolve(cx, &trial, &images)?.resolved;
-        services::plan(
-            cx,
-            &trial.deployment,
-            &rules(&request.project, &trial.record, &trial.deployment)?,
-        )?;
-        bundles::check(cx, &mut request.project.storage)?;
-        images = match cx.fetches.fetch(cx, &request.project.deployment, &request.logins).await {
-            Ok(fetched) => fetched,
-            Err(late) => {
-                let outcome = ProjectOutcome::Fetching(late);
-                return Ok(ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome });
-            }
-        };
-        project_images::require(cx, &trial.deployment, &images)?;
+    match Box::pin(prepare(cx, &mut request, origin)).await? {
+        ControlFlow::Continue(images) => {
+            Box::pin(deploy_prepared(cx, op, request, origin, &images)).await
+        }
+        ControlFlow::Break(reply) => Ok(reply),
     }
-    let mut reply = Box::pin(deploy_with(cx, &mut request, origin, &images)).await?;
+}
+
+/// Checks a request and fetches its images. It has the reply to a plan, and while images are still being fetched.
+async fn prepare(
+    cx: &Arc<Context>,
+    request: &mut ProjectRequest,
+    origin: Origin<'_>,
+) -> Result<ControlFlow<ProjectReply, Images>, ApiError> {
+    require_member(cx)?;
+    let images = inspect(cx, &request.project.deployment).await;
+    if request.plan {
+        return Box::pin(deploy_with(cx, None, request, origin, &images))
+            .await
+            .map(ControlFlow::Break);
+    }
+    // A project that is refused fetches nothing.
+    let mut trial = request.clone();
+    let setting = Setting::new(cx, &mut trial, origin.directory)?;
+    project_clones::snapshots(cx, request, &setting.cloning).await?;
+    registry_logins::check(&request.logins)?;
+    let trial = setting.resolve(cx, &trial, &images)?.resolved;
+    let rules = rules(&request.project, &trial.record, &trial.deployment)?;
+    services::plan(cx, &trial.deployment, &rules)?;
+    bundles::check(cx, &mut request.project.storage)?;
+    match cx.fetches.fetch(cx, &request.project.deployment, &request.logins).await {
+        Ok(images) => {
+            project_images::require(cx, &trial.deployment, &images)?;
+            Ok(ControlFlow::Continue(images))
+        }
+        Err(late) => {
+            let outcome = ProjectOutcome::Fetching(late);
+            let reply = ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome };
+            Ok(ControlFlow::Break(reply))
+        }
+    }
+}
+
+async fn deploy_prepared(
+    cx: &Arc<Context>,
+    op: &Operation,
+    mut request: ProjectRequest,
+    origin: Origin<'_>,
+    images: &Images,
+) -> Result<ProjectReply, ApiError> {
+    converge::run(cx, &request.project.name, false).await?;
+    let mut reply = Box::pin(deploy_with(cx, Some(op), &mut request, origin, images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
         if request.keep_logins {
-            reply.changes.extend(registry_logins::keep(cx, &request.logins)?);
+            reply.changes.extend(registry_logins::keep(cx, &request.logins).map_err(after_change)?);
         }
         reply.warnings.extend(images.iter().filter_map(|(image, layout)| {
             let why = layout.as_ref().ok()?.pull_error.as_ref()?;
@@ -220,13 +273,15 @@ pub(crate) async fn deploy(
     Ok(reply)
 }
 
+/// Without an operation it only plans.
 async fn deploy_with(
     cx: &Arc<Context>,
+    op: Option<&Operation>,
     request: &mut ProjectRequest,
     Origin { directory, mounts: reported }: Origin<'_>,
     images: &Images,
 ) -> Result<ProjectReply, ApiError> {
-    let _turn = if request.plan { None } else { Some(cx.project_edits.lock().await) };
+    let mut names = if op.is_some() { Some(operation::lock_names(cx).await?) } else { None };
     let setting = Setting::new(cx, request, directory)?;
     let (mesh, last) = (&setting.mesh, setting.history.as_ref());
     let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
@@ -236,7 +291,10 @@ async fn deploy_with(
     history.checkouts = kept.checkouts;
     history.carry_over(last.unwrap_or(&History::default()), &request.project, &record);
     warnings.extend(kept.warnings);
-    let clones = project_clones::snapshots(cx, request, &setting.cloning).await?;
+    // Other projects need to wait only while this one has names to claim.
+    names.take_if(|_| cx.map_view().project(&record.name).is_some_and(|old| old.spec == record));
+    let by = operation::caller(cx);
+    let clones = project_clones::current(cx, request, &setting.cloning, &by).await?;
     notes.extend(clones.iter().map(ToString::to_string));
     check_pins(cx, &deployment)?;
     warnings.extend(project::differences::warnings(&deployment.services, &cx.http_ports()));
@@ -252,7 +310,7 @@ async fn deploy_with(
     let policy = |key| request.project.updates.get(key).copied().unwrap_or_default();
     let policies = services.iter().map(|(key, name)| (name.clone(), policy(key))).collect();
     let others = other_changes(cx, &policies, &endpoints::network_changes(mesh, &record));
-    if request.plan {
+    let Some(op) = op else {
         let mut reply = services::plan(cx, &deployment, &rules)?;
         add_fields(&mut reply, others);
         reply.changes.extend(ports);
@@ -262,17 +320,29 @@ async fn deploy_with(
         notes.extend(project::differences::notes(&deployment.services));
         notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
-    }
+    };
     notes.extend(mounts.iter().filter_map(MountChange::note));
     let cloned: Vec<String> = clones.iter().map(|it| it.name.to_string()).collect();
     if !clones.is_empty() {
         // The record comes first, so that an interrupted deployment can be repeated.
         write(cx, &record, Some(&history)).await?;
+        drop(names.take());
         project_clones::create(cx, clones).await?;
     }
-    let (mut reply, ruled) =
-        apply(cx, &deployment, Some((&record, &history)), &policies, &rules).await?;
-    rules::report(&ruled, &mut reply);
+    let deployed = Deployed { record, history, deployment, policies, rules, orphans };
+    let mut reply = Box::pin(deployed.release(cx, op)).await?;
+    mark_changes(&mut reply, &others, &cloned);
+    reply.changes.extend(ports.into_iter().map(made));
+    reply.warnings.extend(warnings);
+    Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
+}
+
+/// Corrects the lines of cloned volumes, and of services with [`other_changes`].
+fn mark_changes(
+    reply: &mut DeployReply,
+    others: &BTreeMap<String, Vec<FieldChange>>,
+    cloned: &[String],
+) {
     for change in &mut reply.changes {
         match change.record {
             ChangedRecord::Service if others.contains_key(&change.name) => {
@@ -284,12 +354,6 @@ async fn deploy_with(
             _ => {}
         }
     }
-    reply.changes.extend(ports.into_iter().map(made));
-    reply.warnings.extend(warnings);
-    if !orphans.is_empty() {
-        remove_services(cx, record, &orphans, &mut reply).await?;
-    }
-    Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
 }
 
 fn planned_removal(service: &Name) -> PlannedChange {

@@ -11,6 +11,7 @@ use flocker_gossip::model::ContainerSpec;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::context::Context;
+use crate::agent::state::releases::Retained;
 use crate::agent::state::updates;
 use crate::engine::docker::registry::short_name;
 
@@ -23,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The time between two searches for tags that became unused while no agent ran.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The images of all current and earlier revisions.
+/// The images of all current and earlier revisions, and of the releases that must stay available.
 #[derive(Debug, Default)]
 struct Used {
     /// By pinned name: a service that uses it, and the user's tag unless the image came from this node.
@@ -39,12 +40,11 @@ fn listed_name(image: &str) -> String {
 }
 
 impl Used {
-    fn of(view: &MapView, me: StoreId) -> Self {
+    fn of(view: &MapView, me: StoreId, retained: &mut Retained) -> Self {
         let (mut used, current) = (Self::default(), super::definitions(view));
         let earlier = view.services().flat_map(|service| updates::history(view, service.id));
-        for service in
-            current.iter().map(|spec| &**spec).chain(earlier.map(|revision| &revision.spec))
-        {
+        let earlier = earlier.map(|revision| &revision.spec).chain(retained.read(view));
+        for service in current.iter().map(|spec| &**spec).chain(earlier) {
             if let Some(container) = service.engine.container() {
                 used.add(service.id, container, me);
             }
@@ -107,11 +107,13 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
 
 async fn collect(cx: &Context) {
     let (mut seen, mut next_search) = (cx.map_view(), cx.now() + RETRY_INTERVAL);
-    let mut collector = Collector { used: Used::of(&seen, cx.me), ..Collector::default() };
+    let mut retained = Retained::default();
+    let used = Used::of(&seen, cx.me, &mut retained);
+    let mut collector = Collector { used, ..Collector::default() };
     loop {
         let view = cx.map_view();
         if !Arc::ptr_eq(&seen, &view) {
-            collector.update(cx.now(), Used::of(&view, cx.me));
+            collector.update(cx.now(), Used::of(&view, cx.me, &mut retained));
             seen = view;
         }
         if cx.docker.answers() && !cx.removed.is_set() {

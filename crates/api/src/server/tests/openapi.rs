@@ -55,8 +55,9 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/nodes/remove", "Remove a node", Some(request::<NodeRemove>), Reply::Json(reply::<NodeRemoved>)),
     ("POST", "/v1/nodes/label", "Label a node", Some(request::<NodeLabel>), Reply::Json(reply::<NodeLabelled>)),
     ("POST", "/v1/placement", "Cordon, drain or rebalance", Some(request::<PlacementRequest>), Reply::Lines(reply::<PlacementEvent>)),
-    ("POST", "/v1/projects", "Deploy or plan a Compose project", Some(request::<ProjectRequest>), Reply::Json(reply::<ProjectReply>)),
+    ("POST", "/v1/projects", "Deploy or plan a Compose project", Some(request::<ProjectRequest>), Reply::Json(reply::<ReleaseReply>)),
     ("POST", "/v1/projects/down", "Remove a Compose project", Some(request::<DownRequest>), Reply::Json(reply::<DeployReply>)),
+    ("GET", "/v1/projects/{name}/history", "List a project's releases and restore points", None, Reply::Json(reply::<ProjectHistory>)),
     ("POST", "/v1/bundles", "Upload a project's files", Some(request::<BundleRequest>), Reply::Json(reply::<BundleReply>)),
     ("POST", "/v1/deploy", "Deploy services outside a project", Some(request::<DeployRequest>), Reply::Json(reply::<DeployReply>)),
     ("POST", "/v1/plan", "Plan such a deployment", Some(request::<DeployRequest>), Reply::Json(reply::<PlanReply>)),
@@ -119,7 +120,7 @@ fn operation(
         operation["requestBody"] =
             json!({"required": true, "content": content("application/json", body)});
     }
-    if let Some((_, name)) = path.trim_end_matches('}').split_once('{') {
+    if let Some(name) = path.split(['{', '}']).nth(1) {
         let schema = json!({"type": "string"});
         operation["parameters"] =
             json!([{"name": name, "in": "path", "required": true, "schema": schema}]);

@@ -1,0 +1,47 @@
+//! Reports the releases that are not fully applied, and those that have lost to a rival.
+
+use flocker_base::Name;
+use flocker_gossip::map::MapView;
+
+use crate::agent::context::Context;
+use crate::agent::finding::{Finding, Kind};
+use crate::agent::state::releases::target::Target;
+use crate::agent::state::releases::{self, Cause, Release, passes};
+
+pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for project in releases::projects(view) {
+        let own = incomplete(view, &project).into_iter().chain(lost(cx, view, &project));
+        found.extend(own.map(|own| own.command(format!("flocker history -p {project}"))));
+    }
+    found
+}
+
+fn incomplete(view: &MapView, project: &Name) -> Option<Finding> {
+    let reason = match passes::unfinished(view, project)? {
+        passes::Work { left: Some(left), .. } => left.reason,
+        work if work.is_contested => "it is replacing the changes of another release".to_owned(),
+        // The first pass is shown as an operation.
+        _ => return None,
+    };
+    let number = releases::current(view, project)?.id.number;
+    let text = format!("release {number} of project {project} is not fully applied yet");
+    Some(Finding::warning(Kind::ReleaseIncomplete.of_item(project.as_str()), text).reason(&reason))
+}
+
+fn lost(cx: &Context, view: &MapView, project: &Name) -> Option<Finding> {
+    let all = releases::whole(view, project);
+    let loser = releases::rivals(&all).find(|rival| rival.cause != Cause::Found)?;
+    let target = Target::read(view, project)?;
+    let describe = |Release { id, by, .. }: &Release| {
+        format!("release {} by {by} on {}", id.number, cx.name_of(id.node))
+    };
+    let text = format!("project {project} was changed on both sides of a partition");
+    let mut found = Finding::warning(Kind::ReleaseSuperseded.of_item(project.as_str()), text)
+        .reason(&format!("{} has lost to {}", describe(loser), describe(&target.release)));
+    let strays = target.strays.iter().filter_map(|stray| view.volume(&stray.id));
+    for volume in strays.filter(|volume| volume.policy.trash.is_none()) {
+        found = found.detail(&format!("; its volume {} is kept", volume.name));
+    }
+    Some(found.detail("; deploy the version that you want"))
+}

@@ -1,0 +1,136 @@
+//! Lists a project's releases and restore points. It shows no value of a variable or a secret.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use flocker_base::Name;
+use flocker_gossip::map::MapView;
+
+use super::spec_diff::{changes, of_service, of_updates, of_volume};
+use crate::agent::context::Context;
+use crate::agent::operations::restore_points;
+use crate::agent::state::releases::definitions::{Definitions, Service};
+use crate::agent::state::releases::target::Target;
+use crate::agent::state::releases::{self, Cause, Release};
+use crate::api::{ApiError, FieldChange, ProjectHistory, ReleaseEntry, RestorePointEntry};
+use crate::transfer::restore_points::PointEntry;
+
+/// The most settings that are named for one record.
+const MAX_FIELDS: usize = 6;
+
+pub(crate) async fn list(cx: &Arc<Context>, project: &Name) -> Result<ProjectHistory, ApiError> {
+    let view = cx.map_view();
+    if view.project(project).is_none() {
+        let text = format!("there is no project {project}");
+        return Err(ApiError::not_found(text).hint("list them: flocker ls"));
+    }
+    let mut history = ProjectHistory::new(project.clone());
+    let all = releases::kept(&view, project);
+    history.releases = all.iter().map(|release| entry(&view, project, &all, release)).collect();
+    let points = restore_points::entries(cx, project).await;
+    history.restore_points = points.into_iter().map(point_entry).collect();
+    Ok(history)
+}
+
+fn entry(view: &MapView, project: &Name, all: &[Release], release: &Release) -> ReleaseEntry {
+    let mut entry = ReleaseEntry::default();
+    entry.number = release.id.number;
+    entry.created_unix_ms = release.created.as_millis();
+    entry.by.clone_from(&release.by);
+    entry.changes = release.body(view, project).map(|body| body.changes).unwrap_or_default();
+    entry.cause.push_str(match release.cause {
+        Cause::Deploy => "deploy",
+        Cause::Down => "down",
+        Cause::Rollback => "rollback",
+        Cause::Restore => "restore",
+        Cause::Found => "found",
+        Cause::Other => "other",
+    });
+    let current = (all.first() == Some(release)).then(|| Target::read(view, project)).flatten();
+    entry.failed = current.as_ref().map(|target| target.failed(view)).unwrap_or_default();
+    let has_failed =
+        all.iter().any(|next| next.parent == Some(release.id) && next.has_failed_parent);
+    entry.state.push_str(match current {
+        Some(_) if !releases::is_applied(view, project) => "applying",
+        Some(_) if !entry.failed.is_empty() => "failed",
+        Some(target) if target.is_modified(view) => "modified",
+        Some(_) => "current",
+        None if releases::has_lost(all, release.id) => "lost",
+        None if has_failed => "failed",
+        None => "replaced",
+    });
+    entry
+}
+
+fn point_entry(point: PointEntry) -> RestorePointEntry {
+    let mut entry = RestorePointEntry::default();
+    entry.name = point.name;
+    entry.taken_unix_ms = point.taken_unix_ms;
+    entry.by = point.by;
+    entry.cause = point.cause;
+    entry.release = point.release;
+    entry.consistent = point.consistent;
+    entry.reason = point.reason;
+    entry.pause_us = point.pause_us;
+    entry.volumes = point.volumes;
+    entry.missing = point.missing;
+    entry
+}
+
+/// What differs between two versions of a project, a line for each record.
+pub(super) fn summary(old: &Definitions, new: &Definitions) -> Vec<String> {
+    let settings = |own: &Service| [of_service(&own.spec, ""), of_updates(own.updates)].concat();
+    let mut lines = compare("service", &old.services, &new.services, |old, new| {
+        let mut fields = names(changes(&settings(old), &settings(new)));
+        fields.extend((old.rules != new.rules).then(|| "placement".to_owned()));
+        fields.extend((old.spec.volume_id() != new.spec.volume_id()).then(|| "data".to_owned()));
+        fields
+    });
+    lines.extend(compare("volume", &old.volumes, &new.volumes, |old, new| {
+        names(changes(&of_volume(&old.policy), &of_volume(&new.policy)))
+    }));
+    let [before, after] = [old, new].map(|own| {
+        BTreeMap::from_iter(own.active_routes().map(|route| (&route.spec.key, &route.spec)))
+    });
+    lines.extend(compare("route", &before, &after, |_, _| vec!["target".to_owned()]));
+    lines.extend(compare("secret", &old.secrets, &new.secrets, |_, _| vec!["value".to_owned()]));
+    for (service, endpoints) in &new.project.endpoints {
+        if old.project.endpoints.get(service).is_some_and(|old| old != endpoints) {
+            lines.push(format!("service {service}: ports or networks"));
+        }
+    }
+    lines
+}
+
+fn names(changes: Vec<FieldChange>) -> Vec<String> {
+    let name = |change: FieldChange| match change.after {
+        Some(image) if change.field == "image" => format!("image {image}"),
+        _ => change.field,
+    };
+    changes.into_iter().map(name).collect()
+}
+
+fn compare<K: Ord + Display, V: PartialEq>(
+    kind: &str,
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+    differences: impl Fn(&V, &V) -> Vec<String>,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (name, value) in new {
+        let mut fields = match old.get(name) {
+            None => vec!["created".to_owned()],
+            Some(before) if before == value => continue,
+            Some(before) => differences(before, value),
+        };
+        if fields.len() > MAX_FIELDS {
+            let more = fields.split_off(MAX_FIELDS).len();
+            fields.push(format!("and {more} more"));
+        }
+        lines.extend((!fields.is_empty()).then(|| format!("{kind} {name}: {}", fields.join(", "))));
+    }
+    let removed = old.keys().filter(|name| !new.contains_key(name));
+    lines.extend(removed.map(|name| format!("{kind} {name}: removed")));
+    lines
+}

@@ -1,0 +1,133 @@
+//! Turns the plan of a project's deployment into a release.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flocker_base::Name;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
+
+use super::project_removal::removals;
+use super::release::Draft;
+use super::rules::{self, Rules};
+use super::shrunk;
+use crate::agent::context::Context;
+use crate::agent::context::operation::Operation;
+use crate::agent::deploy::project::history::History;
+use crate::agent::deploy::project::{check_unlinked, unit};
+use crate::agent::deploy::{Existing, Plan};
+use crate::agent::operations::{reruns, secrets, services};
+use crate::agent::state::releases::Cause;
+use crate::agent::state::releases::definitions::{Secret, Service, owns};
+use crate::api::{ApiError, Change, ChangeKind, ChangedRecord, DeployReply};
+use crate::manifest::Deployment;
+
+/// A project as its files define it, with cluster-wide names.
+pub(super) struct Deployed {
+    pub(super) record: ProjectSpec,
+    pub(super) history: History,
+    pub(super) deployment: Deployment,
+    pub(super) policies: BTreeMap<Name, UpdatePolicy>,
+    pub(super) rules: Rules,
+    pub(super) orphans: Vec<ServiceSpec>,
+}
+
+impl Deployed {
+    pub(super) async fn release(
+        self,
+        cx: &Arc<Context>,
+        op: &Operation,
+    ) -> Result<DeployReply, ApiError> {
+        let view = cx.map_view();
+        let (plan, existing) = services::plan_records(cx, &self.deployment, &self.rules)?;
+        let (secrets, changes) = secrets::deployed(cx, &self.deployment)?;
+        let mut draft = self.draft(&view, &plan, &existing);
+        let others = existing.services.values().filter(|other| !draft.wanted.has(other.id));
+        let others = others.filter(|other| !self.orphans.contains(other));
+        check_unlinked(&plan.surplus, others.chain(draft.wanted.specs()))?;
+        for secret in &secrets {
+            draft.wanted.secrets.insert(secret.name.clone(), Secret::of(&view, secret));
+        }
+        let mut reply = DeployReply { changes, warnings: plan.shortfalls.clone() };
+        reply.changes.extend(plan.changes.iter().cloned());
+        let ruled = rules::rule_changes(cx, (&self.deployment, &self.rules), &plan.services);
+        report_returning_routes(&view, &plan, &mut draft, &mut reply);
+
+        let committed = Box::pin(draft.commit(cx, op)).await?;
+        for shortfall in &plan.shortfalls {
+            tracing::warn!("{shortfall}");
+        }
+        if committed.delay.is_none() {
+            let rerun = reruns::rerun_exited(cx, &mut reply, &plan.policy_only(&existing)).await;
+            reply.warnings.extend(rerun.err().map(|error| error.message));
+        }
+        rules::report(&ruled, &mut reply);
+        reply.changes.extend(removals(&view, &self.orphans));
+        for member in &plan.surplus {
+            let volume = member.volume_id().and_then(|id| view.volume(&id));
+            reply.warnings.push(shrunk(&member.name, volume.map(|volume| &volume.name)));
+        }
+        reply.warnings.extend(committed.into_warnings());
+        Ok(reply)
+    }
+
+    fn draft(&self, view: &MapView, plan: &Plan, existing: &Existing) -> Draft {
+        let mut draft = Draft::new(view, &self.record.name, Cause::Deploy);
+        let wanted = &mut draft.wanted;
+        wanted.project = self.record.clone();
+        wanted.history = Some(self.history.clone());
+        // The plan has only what changes, which comes last and wins.
+        for spec in existing.services.values().chain(&plan.services) {
+            if is_planned(plan, ChangedRecord::Service, spec.name.as_str()) {
+                let rules = self.rules.get(unit(spec)).cloned().unwrap_or_default();
+                let updates = self.policies.get(unit(spec)).copied().unwrap_or_default();
+                wanted
+                    .services
+                    .insert(spec.name.clone(), Service { spec: spec.clone(), rules, updates });
+                draft.redefined.insert(spec.name.clone());
+            }
+        }
+        for spec in existing.volumes.values().chain(&plan.volumes) {
+            if is_planned(plan, ChangedRecord::Volume, spec.name.as_str()) {
+                wanted.volumes.insert(spec.name.clone(), spec.clone());
+            }
+        }
+        for spec in existing.routes.values().chain(&plan.routes) {
+            if is_planned(plan, ChangedRecord::Route, &spec.key.to_string()) {
+                wanted.add_route(spec.clone(), true);
+            }
+        }
+        for removed in self.orphans.iter().chain(&plan.surplus) {
+            wanted.services.remove(&removed.name);
+            wanted.routes.retain(|_, route| route.service != removed.name);
+        }
+        wanted.services.retain(|_, service| owns(&self.record, &service.spec));
+        draft
+    }
+}
+
+fn is_planned(plan: &Plan, record: ChangedRecord, name: &str) -> bool {
+    plan.changes.iter().any(|change| change.record == record && change.name == name)
+}
+
+/// Reports the routes that an operator added before `down`, and drops those that cannot return.
+fn report_returning_routes(
+    view: &MapView,
+    plan: &Plan,
+    draft: &mut Draft,
+    reply: &mut DeployReply,
+) {
+    let record = ChangedRecord::Route;
+    let Draft { wanted, present, .. } = draft;
+    let is_in_file = |key: &RouteKey| is_planned(plan, record, &key.to_string());
+    reply.warnings.extend(wanted.drop_blocked_routes(view, present, is_in_file));
+    for key in wanted.active_routes().map(|route| &route.spec.key) {
+        if view.route(key).is_none() && !is_in_file(key) {
+            reply.changes.push(Change {
+                record,
+                name: key.to_string(),
+                change: ChangeKind::Created,
+            });
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Takes a whole project back to an earlier release, with or without its data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::Name;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::ServiceSpec;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+mod plan;
+
+use super::release::{after_change, record_present};
+use super::waiting::Awaited;
+use super::{converge, image_pins, replacement};
+use crate::agent::context::barrier::catch_up;
+use crate::agent::context::operation::{self, Operation};
+use crate::agent::context::{Context, capabilities};
+use crate::agent::deploy::order_by_dependencies;
+use crate::agent::deploy::project::unit;
+use crate::agent::operations::restore_points as points;
+use crate::agent::restore_point;
+use crate::agent::service::bundles;
+use crate::agent::state::operation_records::{Kind, Subject};
+use crate::agent::state::releases::definitions::Definitions;
+use crate::agent::state::releases::{self, ReleaseId};
+use crate::agent::state::restore_points::{self, Cause, RestorePoint};
+use crate::api::{ApiError, ErrorCode, Progress};
+use crate::transfer::releases::{Rollback, RolledBack};
+use crate::transfer::with_hint;
+use plan::Plan;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(600);
+const STOP: &str = "stop";
+const RESTORE_POINT: &str = "restore point";
+const DATA: &str = "data";
+const RELEASE: &str = "release";
+
+/// What another agent needs to continue.
+#[derive(Serialize, Deserialize)]
+struct Parameters {
+    /// With an explicit target.
+    request: Rollback,
+    /// The release that is replaced.
+    from: Option<ReleaseId>,
+}
+
+/// Rolls a project back, and waits until it runs.
+pub(crate) async fn run(
+    cx: &Arc<Context>,
+    request: Rollback,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<RolledBack, ApiError> {
+    let project = &request.project;
+    catch_up(cx).await;
+    let mut report = Box::pin(Plan::new(&cx.map_view(), &request)?.check(cx)).await?;
+    if request.is_plan {
+        return Ok(report);
+    }
+    let request = report.request();
+    let subject = Subject::Project(project.clone());
+    let op = operation::begin(cx, subject, Kind::Rollback, request.command()).await?;
+    converge::run(cx, project, false).await?;
+    // Another operation may have come first.
+    Plan::new(&cx.map_view(), &request)?;
+    record_present(cx, project)?;
+    let from = releases::requested(&cx.map_view(), project);
+    op.set_parameters(&Parameters { request: request.clone(), from })?;
+    op.step(if request.data { STOP } else { RELEASE }).await?;
+
+    let result = Box::pin(advance(cx, &op, &request, &mut report, progress)).await;
+    let awaited = Awaited::project(cx, project);
+    let result = result.map_err(|error| {
+        with_hint(after_change(error), &format!("to continue: {}", request.command()))
+    });
+    op.end_or_stand(result).await?;
+    let ready = async {
+        let left = awaited.until_applied(cx, READY_TIMEOUT, progress).await?;
+        let services = startable(&cx.map_view(), project);
+        awaited.until_ready(cx, &services, left, progress).await
+    };
+    Box::pin(ready).await.map_err(|error| with_hint(after_change(error), &report.text()))?;
+    Ok(report)
+}
+
+/// The services that do not wait for one that an operator keeps stopped.
+fn startable(view: &MapView, project: &Name) -> Vec<ServiceSpec> {
+    let mut services: Vec<_> = Definitions::read(view, project).specs().cloned().collect();
+    order_by_dependencies(&mut services);
+    let mut blocked = Vec::new();
+    services.retain(|service| {
+        let waits = service.options().depends_on.iter().any(|own| blocked.contains(&own.service));
+        blocked.extend((waits || service.stopped).then(|| unit(service).clone()));
+        !waits
+    });
+    services
+}
+
+pub(super) async fn resume(cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
+    let Parameters { request, from } = op.parameters()?;
+    let view = cx.map_view();
+    if releases::requested(&view, &request.project) == from {
+        let mut report = Plan::new(&view, &request)?.report();
+        Box::pin(advance(cx, op, &request, &mut report, &mpsc::channel(1).0)).await
+    } else if op.current_step() == RELEASE {
+        replacement::start_late(cx, &request.project).await
+    } else {
+        Err(ApiError::new(ErrorCode::Busy, "the project got another release during its rollback"))
+    }
+}
+
+/// Runs the operation's current step, and those after it.
+async fn advance(
+    cx: &Arc<Context>,
+    op: &Operation,
+    request: &Rollback,
+    report: &mut RolledBack,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let project = &request.project;
+    let point = Plan::new(&cx.map_view(), request)?.point;
+    if let Some(point) = &point {
+        // After an interruption, someone may have started a service.
+        replacement::stop(cx, project, progress).await?;
+        Box::pin(replace_data(cx, op, point, report)).await?;
+    }
+    let names = operation::lock_names(cx).await?;
+    let view = cx.map_view();
+    let draft = *Plan::new(&view, request)?.draft;
+    let _names = (draft.wanted.project != draft.present.project).then_some(names);
+    report.warnings.extend(match point {
+        Some(point) => {
+            let late = points::late_services(&view, &point);
+            Box::pin(replacement::commit(cx, op, draft, &late)).await?
+        }
+        None => Box::pin(draft.commit(cx, op)).await?.into_warnings(),
+    });
+    Ok(())
+}
+
+async fn replace_data(
+    cx: &Arc<Context>,
+    op: &Operation,
+    point: &RestorePoint,
+    report: &mut RolledBack,
+) -> Result<(), ApiError> {
+    let project = &report.project;
+    if op.current_step() == STOP {
+        op.step(RESTORE_POINT).await?;
+    }
+    if op.current_step() == RESTORE_POINT {
+        let volumes = restore_points::volumes_of(&cx.map_view(), project);
+        let kept = restore_point::take(cx, project, &volumes, Cause::Rollback, &op.by()).await?;
+        report
+            .warnings
+            .extend(kept.reason().map(|why| format!("restore point {}: {why}", kept.name)));
+        report.kept = Some(kept.name);
+        op.step(DATA).await?;
+    }
+    if op.current_step() == DATA {
+        report.changes.extend(points::set_back(cx, project, point).await?);
+        op.step(RELEASE).await?;
+    }
+    Ok(())
+}
+
+impl Plan {
+    /// Refuses a rollback whose images, files or data are gone.
+    async fn check(self, cx: &Arc<Context>) -> Result<RolledBack, ApiError> {
+        let mut report = self.report();
+        for new in self.draft.wanted.specs() {
+            let old = self.draft.present.services.get(&new.name).map(|old| &old.spec);
+            if old.is_some_and(|old| old.volume_id() != new.volume_id()) {
+                capabilities::require(cx, capabilities::Capability::VolumeChanges)?;
+            }
+            let Some(container) = new.engine.container() else { continue };
+            if old.is_some_and(|old| old.engine == new.engine) {
+                continue;
+            }
+            let gone = |what: &str| {
+                ApiError::not_found(format!("no live node has the {what} of service {}", new.name))
+                    .hint("nothing was changed; deploy that version from its files")
+            };
+            if !image_pins::is_available(cx, container).await {
+                return Err(gone("earlier image"));
+            }
+            for mount in &container.options.mounts {
+                if let Some(id) = mount.bundle()
+                    && bundles::have(cx, id).await.is_err()
+                {
+                    return Err(gone("earlier files"));
+                }
+            }
+        }
+        if let Some(point) = &self.point {
+            report.warnings.extend(points::check(cx, &report.project, point).await?);
+        }
+        Ok(report)
+    }
+}

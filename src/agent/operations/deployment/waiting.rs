@@ -1,0 +1,120 @@
+//! Waits until the releases of some projects run, and fails if another release replaces one of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::Name;
+use flocker_gossip::model::ServiceSpec;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::converge;
+use crate::agent::context::Context;
+use crate::agent::operations::rollout;
+use crate::agent::state::releases::{self, Cause, ReleaseId};
+use crate::agent::state::updates;
+use crate::api::{ApiError, ErrorCode, Progress, StepState};
+use crate::transfer::releases::replaced;
+use crate::transfer::with_hint;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Projects, each with the release that it had when the wait began.
+pub(crate) struct Awaited(Vec<(Name, Option<ReleaseId>)>);
+
+impl Awaited {
+    pub(super) fn project(cx: &Context, project: &Name) -> Self {
+        Self(vec![(project.clone(), releases::requested(&cx.map_view(), project))])
+    }
+
+    /// The projects of these services and sets.
+    pub(crate) fn services(cx: &Context, names: &[Name]) -> Self {
+        let view = cx.map_view();
+        let own =
+            view.projects().filter(|own| own.services.values().any(|name| names.contains(name)));
+        Self(own.flat_map(|project| Self::project(cx, &project.name).0).collect())
+    }
+
+    fn check(&self, cx: &Context) -> Result<(), ApiError> {
+        let view = cx.map_view();
+        let changed =
+            self.0.iter().find(|(project, id)| releases::requested(&view, project) != *id);
+        changed.map_or(Ok(()), |(project, _)| Err(replaced(project)))
+    }
+
+    /// Waits until the map has all of their definitions. Returns the time that is left.
+    pub(crate) async fn until_applied(
+        &self,
+        cx: &Context,
+        within: Duration,
+        progress: &mpsc::Sender<Progress>,
+    ) -> Result<Duration, ApiError> {
+        let began = cx.now();
+        let mut reported = String::new();
+        loop {
+            self.check(cx)?;
+            let elapsed = cx.now().saturating_since(began);
+            let view = cx.map_view();
+            let delay = self.0.iter().find_map(|(project, _)| converge::delay(&view, project));
+            let Some(text) = delay else {
+                // Whole seconds, because an error quotes the time.
+                return Ok(within.saturating_sub(Duration::from_secs(elapsed.as_secs())));
+            };
+            if elapsed >= within {
+                return Err(ApiError::new(ErrorCode::TimedOut, text).hint("see flocker status"));
+            }
+            if reported != text {
+                reported.clone_from(&text);
+                let step = "release".to_owned();
+                let elapsed_ms = flocker_base::clock::millis(elapsed);
+                drop(progress.try_send(Progress {
+                    step,
+                    text,
+                    state: StepState::Started,
+                    elapsed_ms,
+                }));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the services run with these definitions.
+    pub(crate) async fn until_ready(
+        &self,
+        cx: &Arc<Context>,
+        services: &[ServiceSpec],
+        within: Duration,
+        progress: &mpsc::Sender<Progress>,
+    ) -> Result<(), ApiError> {
+        let mut waiting = Box::pin(rollout::wait_for_updates(cx, services, within, progress));
+        let outcome = loop {
+            let outcome = tokio::time::timeout(POLL_INTERVAL, &mut waiting).await;
+            self.check(cx)?;
+            if let Ok(outcome) = outcome {
+                break outcome;
+            }
+        };
+        outcome.map_err(|error| self.advise(cx, error))?;
+        let view = cx.map_view();
+        for service in services {
+            if view.service(&service.id).is_none_or(|now| !updates::is_same(now, service)) {
+                let text = format!("service {} was changed by another command", service.name);
+                return Err(ApiError::internal(text).hint("deploy again"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A failed update is rolled back alone, and the other services keep the new release.
+    fn advise(&self, cx: &Context, error: ApiError) -> ApiError {
+        let [(project, _)] = &self.0[..] else { return error };
+        let current = releases::current(&cx.map_view(), project);
+        match current.filter(|own| own.cause == Cause::Deploy && own.undo.release.is_some()) {
+            Some(release) if error.code == ErrorCode::Internal => {
+                let data = if release.undo.point.is_some() { " [--data]" } else { "" };
+                with_hint(error, &format!("for the whole project: flocker rollback --all{data}"))
+            }
+            _ => error,
+        }
+    }
+}
