@@ -9,7 +9,7 @@
 //! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
 //! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
 //! | a connection between containers | `network`, then `network/connections` |
-//! | a backup, or a restore | `backup`, `operations/transfer/backups`, `deploy/restore` |
+//! | a backup, or a restore | `backup`, `operations/transfer/backups` |
 //! | a stateless service | `service/stateless` |
 //! | a database that replicates itself | `deploy/project/ensembles`, then `service/turns` |
 //! | a volume group | `deploy/project/groups`, then `volume/group` |
@@ -26,6 +26,7 @@
 //! maintenance
 //! snapshot
 //! migration backup
+//! restore_point
 //! volume
 //! service
 //! catalog ingress network telemetry
@@ -71,6 +72,7 @@ mod operations;
 mod peer;
 mod placement;
 mod plugin;
+mod restore_point;
 mod routing;
 pub mod rpc;
 mod service;

@@ -23,12 +23,14 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
+pub(crate) mod barrier;
 pub(crate) mod capabilities;
 pub(crate) mod error;
 mod groups;
 pub(crate) mod images;
 pub(crate) mod lookup;
 pub(crate) mod nodes;
+pub(crate) mod operation;
 pub(crate) mod placement;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
@@ -57,10 +59,12 @@ use crate::agent::state::locks::VolumeLocks;
 use crate::agent::state::masters::Masters;
 use crate::agent::state::mounts::SnapshotMounts;
 use crate::agent::state::network::NetworkState;
+use crate::agent::state::operation_records::own::OwnOperations;
 use crate::agent::state::operations::{Moves, OperationLog};
 use crate::agent::state::promoted::Promoted;
 use crate::agent::state::quiesce::Snapshotting;
 use crate::agent::state::readiness::{self, Admitted, Readiness};
+use crate::agent::state::restore_points::local::PointState;
 use crate::agent::state::stateless::StatelessState;
 use crate::agent::state::turns::Turns;
 use crate::agent::state::updates::UpdateFailures;
@@ -119,12 +123,12 @@ pub(crate) struct Context {
     pub(crate) snapshot_mounts: SnapshotMounts,
     /// What is done here with snapshots.
     pub(crate) snapshot_operations: Arc<OperationLog<VolumeChanged>>,
-    /// Held while project records are read and rewritten, so that two projects never get one name here.
-    pub(crate) project_edits: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) operations: Arc<OwnOperations>,
     pub(crate) fetches: Arc<crate::agent::state::fetches::Fetches>,
     /// The directory that records the Compose projects which are stopped for a takeover.
     pub(crate) takeover_journals: std::path::PathBuf,
     pub(crate) backups: BackupState,
+    pub(crate) restore_points: PointState,
     pub(crate) readiness: Readiness,
     pub(crate) runs: Runs,
     pub(crate) turns: Turns,

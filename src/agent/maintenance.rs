@@ -36,6 +36,7 @@ use crate::agent::context::capabilities::Capability;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::migration::{relief, relocate};
 use crate::agent::rpc::{Reply, Request};
+use crate::agent::service::updates::keep_snapshots;
 use crate::agent::snapshot::clone;
 use crate::supervisor::Supervisor;
 use crate::task::spawn_blocking;
@@ -89,6 +90,8 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
             _ = looks.tick() => look(&cx, &mut limits, &mut wall).await,
         }
         if disks.next() == Some(0) {
+            // Restore points expire without a change of the map.
+            keep_snapshots(&cx, &cx.map_view());
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = async { tokio::join!(look_at_disks(&cx), clear_logs(&cx)); } => {}

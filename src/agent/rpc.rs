@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 mod added;
 mod balance;
 mod report;
+mod restore_point;
 mod service_report;
 
 use crate::agent::takeover::NodeCondition;
@@ -25,6 +26,7 @@ use crate::api::{
 pub(crate) use added::{AddedRequest, ImageLayout, InspectImage, MemberState, ResetMembers};
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
+pub(crate) use restore_point::{Capture, RoundReply, RoundStep};
 pub use service_report::{RunningReport, ServiceReport};
 
 // The names under which these types were first released.

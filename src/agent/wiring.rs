@@ -70,9 +70,7 @@ pub(crate) async fn build_context(
     let data_peers = Peers::new(endpoint.clone(), plane.book.data());
     let dialer = DataDialer::new(data_peers.clone(), plane);
     let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
-    let (config, peers) = (storage::replication(options), Arc::new(dialer.clone()));
-    let (seed, backend) = (random.random(), Arc::clone(&storage.backend));
-    let replicator = Replicator::new(config, backend, fence, peers, Arc::clone(&clock), seed)?;
+    let replicator = replicator(options, storage, fence, &dialer, &clock, random.random())?;
     let (engine, guard, admitted) = open_engine.await?;
     let cx = Context {
         dialer: dialer.clone(),
@@ -111,7 +109,7 @@ pub(crate) async fn build_context(
         balance: Mutex::default(),
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
-        project_edits: Arc::default(),
+        operations: state::operation_records::own::OwnOperations::load(&plane.map),
         fetches: Arc::default(),
         takeover_journals: state_dir.folder.join("takeovers"),
         backups: BackupState::new(&state_dir.folder, platform.backup_store.clone())?,
@@ -119,6 +117,7 @@ pub(crate) async fn build_context(
         runs: state::lifecycle::Runs::default(),
         update_failures: state::updates::UpdateFailures::default(),
         turns: state::turns::Turns::default(),
+        restore_points: state::restore_points::local::PointState::default(),
         layout_gate: Arc::default(),
         instances: Mutex::default(),
         stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
@@ -132,6 +131,19 @@ pub(crate) async fn build_context(
         random: Mutex::new(random),
     };
     Ok((Sessions::install(cx), guard, (endpoint, data_peers)))
+}
+
+fn replicator(
+    options: &UpOptions,
+    storage: &Storage,
+    fence: Arc<LeaseFence>,
+    dialer: &DataDialer,
+    clock: &Arc<dyn Clock>,
+    seed: [u8; 32],
+) -> Result<Replicator> {
+    let config = storage::replication(options);
+    let backend = Arc::clone(&storage.backend);
+    Ok(Replicator::new(config, backend, fence, Arc::new(dialer.clone()), Arc::clone(clock), seed)?)
 }
 
 fn event_log(state_dir: &StateDir, plane: &ControlPlane) -> EventLog {

@@ -14,6 +14,9 @@ use super::backup::{BackupCommand, BackupRequest};
 use crate::api::{ApiError, Progress, ProjectRequest, Schema};
 use crate::manifest::project::{Project, VolumeSource};
 
+/// How agents since release 0.3 refuse a request that they do not know.
+pub(crate) const UNKNOWN_REQUEST: &str = "the agent did not get a valid request";
+
 /// A reply, or the outcome of a request. Whoever asked knows its type.
 pub(crate) type Outcome = Result<Value, ApiError>;
 
@@ -80,6 +83,11 @@ pub(crate) enum Request {
         to: Location,
     },
     Backup(BackupRequest),
+    /// Returns a [`super::releases::RolledBack`].
+    Rollback(super::releases::Rollback),
+    RestorePoint(super::restore_points::PointRequest),
+    /// Returns the names of the services that were changed.
+    Lifecycle(super::lifecycle::Lifecycle),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -20,14 +20,16 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-mod backups;
+pub(super) mod backups;
 mod findings;
 mod search;
 mod sources;
 mod takeover;
 mod volumes;
 
+use super::deployment::project_rollback;
 use super::rollout;
+use super::{admission, lifecycle};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::lookup::require_member;
@@ -35,8 +37,10 @@ use crate::agent::snapshot::endpoint::{self, LINGER};
 use crate::agent::volume::pending_edits::master_of;
 use crate::api::{ApiError, Duplex, ErrorCode, Progress, StepState};
 use crate::task::SpawnBoxed as _;
+use crate::transfer::lifecycle::Lifecycle;
 use crate::transfer::link::{self, Link, Signaller, encode};
-use crate::transfer::messages::{Command, Outcome, Request, Signal};
+use crate::transfer::messages::{Command, Outcome, Request, Signal, UNKNOWN_REQUEST};
+use crate::transfer::releases::Rollback;
 
 /// Time for the request to arrive, for a node to be reached, and for a short answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,11 +79,14 @@ struct Reporter {
 }
 
 impl Reporter {
+    /// A client that has stopped reading loses reports, so that it cannot stop the work.
+    async fn send(&self, signal: Signal) {
+        timeout(ANSWER_TIMEOUT, self.signals.send(signal)).await.ok();
+    }
+
     async fn step(&self, step: &str, state: StepState, text: String) {
         let elapsed_ms = millis(self.cx.now().saturating_since(self.began));
-        self.signals
-            .send(Signal::Step(Progress { step: step.to_owned(), text, state, elapsed_ms }))
-            .await;
+        self.send(Signal::Step(Progress { step: step.to_owned(), text, state, elapsed_ms })).await;
     }
 
     /// Waits until these services are ready, and shows what they wait for.
@@ -99,12 +106,12 @@ impl Reporter {
     }
 
     async fn note(&self, text: String) {
-        self.signals.send(Signal::Note(text)).await;
+        self.send(Signal::Note(text)).await;
     }
 
     async fn warn(&self, warnings: impl IntoIterator<Item = String, IntoIter: Send> + Send) {
         for warning in warnings {
-            self.signals.send(Signal::Warning(warning)).await;
+            self.send(Signal::Warning(warning)).await;
         }
     }
 }
@@ -127,7 +134,7 @@ pub(crate) async fn serve(cx: &Arc<Context>, stream: Box<dyn Duplex>, stop: Canc
     let mut coordinator = Coordinator { cx, links, tasks, user, interrupted, abandoned };
     let outcome = match first {
         Ok(Some(Signal::Request(request))) => Box::pin(coordinator.run(*request)).await,
-        _ => Err(ApiError::new(ErrorCode::Usage, "the agent did not get a valid request")
+        _ => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
             .hint("the CLI and agent versions may differ: see 'flocker version'")),
     };
     let Coordinator { cx, links, tasks, user, .. } = coordinator;
@@ -145,6 +152,19 @@ pub(crate) async fn serve(cx: &Arc<Context>, stream: Box<dyn Duplex>, stop: Canc
 }
 
 impl Coordinator {
+    /// One without a client, for a resumed operation. Its reports go nowhere.
+    fn detached(cx: &Arc<Context>) -> Self {
+        let (client, _) = Link::pair("the command line");
+        Self {
+            cx: Arc::clone(cx),
+            user: Reporter { cx: Arc::clone(cx), signals: client.signaller(), began: cx.now() },
+            links: vec![client],
+            tasks: JoinSet::new(),
+            interrupted: CancellationToken::new(),
+            abandoned: CancellationToken::new(),
+        }
+    }
+
     async fn run(&mut self, request: Request) -> Outcome {
         require_member(&self.cx)?;
         match request {
@@ -157,14 +177,48 @@ impl Coordinator {
                     Box::pin(self.take_over(request, directory, &options, &local, within)).await?,
                 )
             }
+            Request::RestorePoint(request) => {
+                encode(Box::pin(super::restore_points::run(&self.cx, request)).await?)
+            }
             Request::Backup(request) => Box::pin(self.backup(request)).await,
+            Request::Lifecycle(request) => Box::pin(self.lifecycle(&request)).await,
+            Request::Rollback(request) => Box::pin(self.roll_back(request)).await,
             Request::Import { volume, member, from, restart } => {
+                admission::volume(&self.cx, &volume).await?;
                 encode(self.import(&volume, member, from, restart).await?)
             }
             Request::Export { volume, member, snapshot, to } => {
                 encode(self.export(&volume, member, snapshot, to).await?)
             }
         }
+    }
+
+    async fn lifecycle(&self, request: &Lifecycle) -> Outcome {
+        let operation = unless(self.abandoned.clone(), lifecycle::begin(&self.cx, request)).await?;
+        let (steps, mut reported) = mpsc::channel(64);
+        let working = async {
+            let work = lifecycle::run(&self.cx, &operation, request, steps);
+            let result = unless(self.interrupted.clone(), work).await;
+            operation.end(result).await
+        };
+        let reporting = async {
+            while let Some(step) = reported.recv().await {
+                self.user.send(Signal::Step(step)).await;
+            }
+        };
+        encode(tokio::join!(working, reporting).0?)
+    }
+
+    /// Once it has begun, it runs to its end whatever becomes of the client.
+    async fn roll_back(&self, request: Rollback) -> Outcome {
+        let (steps, mut reported) = mpsc::channel(64);
+        let working = async move { project_rollback::run(&self.cx, request, &steps).await };
+        let reporting = async {
+            while let Some(step) = reported.recv().await {
+                self.user.send(Signal::Step(step)).await;
+            }
+        };
+        encode(tokio::join!(working, reporting).0?)
     }
 
     /// Opens another link to a node. The client has only one.

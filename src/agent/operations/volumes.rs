@@ -12,16 +12,20 @@ use flocker_gossip::model::{VolumePolicy, VolumeSpec};
 use flocker_replicate::{Guid, tree};
 use tokio::sync::mpsc;
 
+use super::admission;
 use super::deployment::project_removal;
 use crate::agent::catalog::browse::{Found, browse, diff, find, with_tree};
 use crate::agent::catalog::inventory;
 use crate::agent::catalog::selector::{self, Catalog, Known, format_time, id};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_volume, master};
+use crate::agent::context::operation;
 use crate::agent::rpc::{Inventory, SnapshotCommand};
 use crate::agent::snapshot::export::write_out;
 use crate::agent::snapshot::{changed, delete, members, mount, naming, operations, trash};
 use crate::agent::state::groups;
+use crate::agent::state::operation_records::Kind;
+use crate::agent::state::restore_points::is_generated;
 use crate::api::{
     ApiError, BranchEntry, BranchList, ErrorCode, FilePath, Progress, SnapshotEntry, SnapshotList,
     VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeReply, VolumeRequest,
@@ -57,11 +61,7 @@ pub(crate) async fn run(
         VolumeRequest::DropBranch { volume, branch, dry_run } => {
             delete::drop_branch(cx, &volume, &branch, dry_run, &progress).await?
         }
-        VolumeRequest::Snapshot { volume } => {
-            let volume = find_volume(cx, &volume)?.spec.id;
-            let master = master(cx, volume)?;
-            operations::run_on(cx, master, SnapshotCommand::Snapshot { volume }, &progress).await?
-        }
+        VolumeRequest::Snapshot { volume } => snapshot_now(cx, &volume, &progress).await?,
         VolumeRequest::Scrub { volume } => {
             let volume = find_volume(cx, &volume)?.spec.id;
             let master = master(cx, volume)?;
@@ -122,11 +122,15 @@ pub(crate) async fn edit(
             naming::name(cx, &volume, snapshot, &name, progress).await
         }
         VolumeEdit::RollBackMember { volume, member, snapshot, dry_run } => {
+            if !dry_run {
+                admission::volume(cx, &volume).await?;
+            }
             group_with(&volume, &member)?;
             rollback_members(cx, &volume, vec![member], &snapshot, dry_run, progress).await
         }
         VolumeEdit::RemoveMember { volume, member, dry_run } => {
-            let _turn = cx.project_edits.lock().await;
+            let subject = admission::subject_of_volume(cx, &volume).await;
+            let _operation = operation::begin(cx, subject, Kind::Edit, "").await?;
             let volume = group_with(&volume, &member)?;
             project_removal::remove_members(cx, &volume.spec, vec![member], dry_run, progress).await
         }
@@ -213,9 +217,16 @@ pub(crate) async fn clone(
         let text = format!("the name {name} is already in use");
         return Err(ApiError::new(ErrorCode::Usage, text).hint("choose another name"));
     }
-    let found = find(cx, volume, snapshot.as_deref().unwrap_or("newest")).await?;
-    let policy = draft.onto(&found.volume.spec.policy);
+    let source = find_volume(cx, volume)?;
+    let policy = draft.onto(&source.spec.policy);
     fits(&policy)?;
+    let mut warnings = Vec::new();
+    if snapshot.is_none()
+        && let Err(error) = snapshot_now(cx, volume, progress).await
+    {
+        warnings.push(format!("the clone may lack the latest writes: {}", error.message));
+    }
+    let found = find(cx, volume, snapshot.as_deref().unwrap_or("newest")).await?;
     let nodes = &found.snapshot.nodes;
     let here = nodes.contains(&cx.me).then_some(cx.me);
     let node = here.or_else(|| nodes.iter().copied().find(|node| cx.is_live(*node)));
@@ -226,7 +237,17 @@ pub(crate) async fn clone(
     let order = SnapshotCommand::Clone { volume, snapshot, names, policy: Box::new(policy) };
     let done = operations::run_on(cx, node, order, progress).await?;
     cx.until_map(|map| new.iter().all(|name| map.volume_named(name).is_some())).await;
-    Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), ..done })
+    Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), warnings, ..done })
+}
+
+async fn snapshot_now(
+    cx: &Arc<Context>,
+    volume: &Name,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
+    let volume = find_volume(cx, volume)?.spec.id;
+    operations::run_on(cx, master(cx, volume)?, SnapshotCommand::Snapshot { volume }, progress)
+        .await
 }
 
 async fn restore(
@@ -364,7 +385,7 @@ fn snapshot_entry(cx: &Context, known: &Known, named: &[(String, Guid)]) -> Snap
         files: known.info.files,
         labels: named
             .iter()
-            .filter(|(_, id)| *id == known.info.guid)
+            .filter(|(name, id)| *id == known.info.guid && !is_generated(name))
             .map(|(name, _)| name.clone())
             .collect(),
         nodes,

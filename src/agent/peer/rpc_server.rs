@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
+use crate::agent::context::barrier;
 use crate::agent::context::lookup::require_master;
 use crate::agent::context::takeover::own_condition;
 use crate::agent::diagnosis::reports::{own_findings, own_page};
@@ -24,6 +25,7 @@ use crate::agent::migration::start::{resolve_move, start_move};
 use crate::agent::migration::{connections, estimate, promote, relief, replace, rollback};
 use crate::agent::operations::deployment::{image_pins, project_images};
 use crate::agent::operations::{rollout, stats};
+use crate::agent::restore_point::participant;
 use crate::agent::rpc::{self, AddedRequest, Reply, Request};
 use crate::agent::service::{gate, images, progress, stateless, turns};
 use crate::agent::snapshot::{members, operations, scrub, verify};
@@ -95,6 +97,12 @@ impl Handler for RpcServer {
                     }
                     Either::Right(AddedRequest::ReportWithFindings) => {
                         return rpc::encode(&(own_page(&cx, None).await, own_findings(&cx)));
+                    }
+                    Either::Right(AddedRequest::RestorePoint(round, step)) => {
+                        return rpc::encode(&participant::answer(&cx, round, step).await);
+                    }
+                    Either::Right(AddedRequest::Barrier(root)) => {
+                        return rpc::encode(&barrier::answer(&cx, root).await);
                     }
                     Either::Right(AddedRequest::MeasureLocalData) => {
                         return rpc::encode(&local_data::refresh(&cx).await);

@@ -32,6 +32,10 @@ pub(crate) enum AddedRequest {
     ReportWithFindings,
     /// Refused if the volume's data must not be replaced now. Otherwise its member keeps the turn for a moment.
     MayReplaceData { volume: VolumeId, takes_turn: bool },
+    /// A step of the round with this id. Answered with a [`super::RoundReply`].
+    RestorePoint(Guid, super::RoundStep),
+    /// Answered with the receiver's claims and the root of its map, after a short wait for this root.
+    Barrier(flocker_gossip::map::tree::Hash),
 }
 
 /// Replaces members with their state in a snapshot, or removes them.
