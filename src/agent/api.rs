@@ -23,6 +23,7 @@ pub(crate) mod tokens;
 use crate::agent::catalog::browse;
 use crate::agent::context::Context;
 use crate::agent::context::lookup::{self, find_service, remote_master};
+use crate::agent::context::operation;
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::deploy;
 use crate::agent::diagnosis::{conflicts, mesh_status, notifications};
@@ -32,10 +33,11 @@ use crate::agent::operations::deployment::rules::Rules;
 use crate::agent::operations::deployment::{
     self, bundles, existing, image_pins, project_removal, projects, remove,
 };
-use crate::agent::operations::{revisions, secrets, services, transfer, volumes};
+use crate::agent::operations::{admission, revisions, secrets, services, transfer, volumes};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::snapshot::export;
 use crate::agent::state::backups;
+use crate::agent::state::operation_records::Kind;
 use crate::api::{
     ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames, ClusterStatus, DeployReply,
     DownRequest, Duplex, EventList, EventQuery, ExportRequest, Exported, FileRequest, Forecast,
@@ -86,6 +88,18 @@ impl Operations for AgentOperations {
         request: ProjectRequest,
         directory: Option<String>,
     ) -> Result<ProjectReply, ApiError> {
+        Ok(self.release_project(request, directory).await?.reply)
+    }
+
+    async fn history(&self, project: Name) -> Result<crate::api::ProjectHistory, ApiError> {
+        deployment::history::list(&self.cx, &project).await
+    }
+
+    async fn release_project(
+        &self,
+        request: ProjectRequest,
+        directory: Option<String>,
+    ) -> Result<crate::api::ReleaseReply, ApiError> {
         let origin = projects::Origin { directory: directory.as_deref(), mounts: None };
         Box::pin(projects::deploy(&self.cx, request, origin)).await
     }
@@ -127,6 +141,7 @@ impl Operations for AgentOperations {
         request: ServiceRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceReply, ApiError> {
+        admission::service_request(&self.cx, &request).await?;
         Box::pin(services::run(&self.cx, request, progress)).await
     }
 
@@ -139,6 +154,7 @@ impl Operations for AgentOperations {
         request: RollbackRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceChanged, ApiError> {
+        admission::service(&self.cx, &request.service).await?;
         Box::pin(revisions::rollback(&self.cx, &request, &progress)).await
     }
 
@@ -167,7 +183,10 @@ impl Operations for AgentOperations {
     async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
         let cx = &self.cx;
         lookup::require_member(cx)?;
-        let (_turn, service) = (cx.project_edits.lock().await, find_service(cx, &service)?);
+        let subject = admission::subject_of_service(cx, &service).await;
+        operation::admit(cx, &subject).await?;
+        let operation = operation::begin(cx, subject, Kind::Edit, "").await?;
+        let service = find_service(cx, &service)?;
         let is_owner =
             |project: &ProjectSpec| project.services.values().any(|own| *own == service.name);
         if let Some(project) = projects::list(cx).projects.into_iter().find(is_owner) {
@@ -175,7 +194,7 @@ impl Operations for AgentOperations {
         }
         let removed = remove(cx, &service).await?;
         project_removal::release(cx, &removed.service, removed.volume_kept.as_ref()).await?;
-        Ok(removed)
+        operation.end(Ok(removed)).await
     }
 
     async fn volumes(&self) -> Result<VolumeList, ApiError> {
@@ -276,6 +295,7 @@ impl Operations for AgentOperations {
         request: VolumeRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<VolumeReply, ApiError> {
+        admission::volume_request(&self.cx, &request).await?;
         Box::pin(volumes::run(&self.cx, request, progress)).await
     }
 

@@ -43,6 +43,13 @@ pub(super) fn node_name() -> Result<Name, NameError> {
     name_from_host(&uname.nodename().to_string_lossy()).map_or_else(|| Name::new("node"), Ok)
 }
 
+/// Who runs this command, as `USER@HOST`.
+pub(super) fn caller() -> String {
+    let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
+    let user = user.unwrap_or_else(|| format!("uid-{}", rustix::process::geteuid().as_raw()));
+    format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
+}
+
 /// Whether this process may do anything.
 pub(super) fn is_root() -> bool {
     rustix::process::geteuid().is_root()

@@ -68,7 +68,9 @@ impl Dialer for Session {
 /// A client of the agent at the other end of a session.
 pub(super) fn client(session: &Arc<Session>, deadline: Duration) -> Client {
     let name = PathBuf::from(session.host().to_string());
-    Client::new(name, deadline).through(Arc::clone(session) as Arc<dyn Dialer>)
+    Client::new(name, deadline)
+        .on_behalf_of(&super::defaults::caller())
+        .through(Arc::clone(session) as Arc<dyn Dialer>)
 }
 
 /// The cluster of the agent at the other end of a session.

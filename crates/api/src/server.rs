@@ -33,7 +33,7 @@ use super::export::{ExportEvent, ExportRequest};
 use super::promote::PromoteRequest;
 use super::requests::{DeployRequest, MoveEvent, MoveRequest};
 use super::socket::ApiSocket;
-use super::{Duplex, Envelope, Operations, Schema};
+use super::{Duplex, Envelope, Operations, Schema, caller};
 
 mod access;
 mod members;
@@ -179,6 +179,7 @@ fn router(server: Arc<Server>) -> Router {
         .merge(volumes::routes())
         .fallback(no_such_call)
         .method_not_allowed_fallback(no_such_call)
+        .layer(axum::middleware::from_fn(caller::from_header))
         .with_state(server)
 }
 
@@ -386,6 +387,7 @@ impl Server {
         work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
     ) -> Result<T, ApiError> {
         let slot = self.slot()?;
+        let work = caller::inherit(work);
         let task = self.running.spawn(async move {
             let _slot = slot;
             work.await

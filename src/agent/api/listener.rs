@@ -105,6 +105,10 @@ impl Credentials for Access {
         Arc::clone(&loaded.1)
     }
 
+    fn name(&self, token: &str) -> Option<String> {
+        Some(TokenId::of_token(token)?.name.to_string())
+    }
+
     fn role(&self, token: &str) -> Option<Role> {
         let (id, view) = (TokenId::of_token(token)?, self.cx.map_view());
         let (name, key) = (id.secret()?, self.cx.certificate.sealing_key().ok()?);

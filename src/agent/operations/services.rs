@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use super::deployment::existing;
 use super::deployment::rules::{self, Rules};
 use super::deployment::spec_diff::{Line, changes, of_links, of_route, of_service, of_volume};
+use super::deployment::waiting::Awaited;
 use super::{reruns, rollout, secrets, stats};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
@@ -58,18 +59,23 @@ pub(crate) async fn run(
             return stats::everywhere(cx, services).await.map(ServiceReply::Stats);
         }
         ServiceRequest::Await { services, within_ms } => {
+            let awaited = Awaited::services(cx, &services);
+            let within = Duration::from_millis(within_ms).min(LONGEST_WAIT);
+            let within = awaited.until_applied(cx, within, &progress).await?;
             // Of a set there are the members alone.
             let named = services.iter().map(|name| match &members_of(cx, name)[..] {
                 [] => find_service(cx, name).map(|it| vec![it]),
                 members => Ok(members.to_vec()),
             });
             let specs = named.collect::<Result<Vec<_>, _>>()?.concat();
-            let within = Duration::from_millis(within_ms).min(LONGEST_WAIT);
-            rollout::wait_for_updates(cx, &specs, within, &progress).await?;
-            let stopped = specs.iter().filter(|spec| spec.stopped).count();
-            let text = match (specs.len() - stopped, stopped) {
+            awaited.until_ready(cx, &specs, within, &progress).await?;
+            let stopped = specs.iter().filter(|spec| spec.stopped);
+            let names: Vec<_> = stopped.map(|spec| spec.name.as_str()).collect();
+            let text = match (specs.len() - names.len(), names.len()) {
                 (running, 0) => format!("{running}/{running} services ready"),
-                (running, stopped) => format!("{running} service(s) ready, {stopped} stopped"),
+                (running, stopped) => {
+                    format!("{running} service(s) ready, {stopped} stopped: {}", names.join(", "))
+                }
             };
             ServiceChanged { services, text }
         }
@@ -83,7 +89,7 @@ pub(crate) async fn run(
     Ok(ServiceReply::Changed(changed))
 }
 
-async fn restart(
+pub(super) async fn restart(
     cx: &Arc<Context>,
     name: &Name,
     progress: &mpsc::Sender<Progress>,
@@ -172,12 +178,8 @@ async fn set_stopped(
         let state = if stopped { "already stopped" } else { "not stopped" };
         return Ok(ServiceChanged { services, text: format!("service {name} is {state}") });
     }
-    let wanted = ServiceSpec { stopped, ..spec };
-    amend(cx, &wanted).await?;
-    let within = SETTLE_TIMEOUT + if stopped { wanted.stop_grace } else { Duration::ZERO };
-    let has_volume = wanted.volume.is_some();
-    rollout::wait(cx, &[wanted], within, progress).await?;
-    let text = if stopped && has_volume {
+    ensure_stopped(cx, name, stopped, progress).await?;
+    let text = if stopped && spec.volume.is_some() {
         format!("service {name} is stopped; its volume is kept and still replicated")
     } else if stopped {
         format!("service {name} is stopped")
@@ -185,6 +187,22 @@ async fn set_stopped(
         format!("service {name} is ready")
     };
     Ok(ServiceChanged { services, text })
+}
+
+/// Marks a service as stopped or not, unless it is, and waits until that has taken effect.
+pub(super) async fn ensure_stopped(
+    cx: &Arc<Context>,
+    name: &Name,
+    stopped: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let mut wanted = find_service(cx, name)?;
+    if wanted.stopped != stopped {
+        wanted.stopped = stopped;
+        amend(cx, &wanted).await?;
+    }
+    let within = SETTLE_TIMEOUT + if stopped { wanted.stop_grace } else { Duration::ZERO };
+    rollout::wait(cx, &[wanted], within, progress).await
 }
 
 /// Has so many instances of a service run, and waits until they do.

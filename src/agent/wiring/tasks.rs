@@ -17,6 +17,7 @@ use crate::agent::diagnosis;
 use crate::agent::maintenance::node_removal::{self, NodeRemoval};
 use crate::agent::node::certificate;
 use crate::agent::node::control_plane::ControlPlane;
+use crate::agent::operations::resumption;
 use crate::agent::peer::data_port::{self, DataPort};
 use crate::agent::service::deadlines::{self, Fencing};
 use crate::agent::volume::hooks::HookState;
@@ -64,12 +65,13 @@ impl Agent {
             cx.events.follow(&mut *events.lock().await, &*cx.clock, stop).await;
             Ok(())
         });
+        self.spawn("releases", crate::agent::operations::deployment::converge::watch);
         self.spawn("waiting edits", volume::pending_edits::run);
         if let Some((address, listener)) = http {
             self.spawn_ingress(address, Arc::new(listener), options.https_port);
         }
         if options.join.is_some() && cx.map_view().nodes().count() == 1 {
-            self.hold_edits_until_synchronised(&operations);
+            self.hold_edits_until_synchronised();
         }
         self.spawn_api(socket, tls, Arc::new(operations));
         telemetry::spawn(supervisor, cx, options.metrics, diagnosis::mesh_status);
@@ -84,15 +86,15 @@ impl Agent {
         service::spawn(supervisor, cx);
         volume::one_off::spawn(supervisor, cx);
         snapshot::endpoint::spawn(supervisor, cx);
+        self.spawn("operations", resumption::run);
     }
 
     /// With its empty map, a node that has just joined would deploy an existing project again, on new volumes.
-    fn hold_edits_until_synchronised(&self, operations: &AgentOperations) {
-        let held =
-            Arc::new(Mutex::new(Arc::clone(&operations.cx.project_edits).try_lock_owned().ok()));
+    fn hold_edits_until_synchronised(&self) {
+        self.cx.operations.has_map.send_replace(false);
         self.spawn("first synchronisation", move |cx, stop| async move {
             if stop.run_until_cancelled(cx.until_synchronised()).await.is_some() {
-                locked(&held).take();
+                cx.operations.has_map.send_replace(true);
             }
             stop.cancelled().await;
             Ok(())

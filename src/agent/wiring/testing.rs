@@ -25,6 +25,7 @@ use rand::rngs::StdRng;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
+mod backup_store;
 mod containers;
 mod members;
 mod tests;
@@ -35,9 +36,11 @@ use crate::agent::config::UpOptions;
 use crate::agent::config::storage::StorageChoice;
 use crate::agent::context::Context;
 use crate::agent::{Agent, Platform};
+use crate::api::client::Client;
 use crate::api::{TokenCreate, TokenOperations as _};
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
+use crate::restic::BackupStore;
 use crate::style::Style;
 use members::MemberView;
 
@@ -98,6 +101,7 @@ pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
     isolated: Mutex<BTreeSet<StoreId>>,
     tasks: JoinSet<()>,
+    backups: Arc<backup_store::MemoryStore>,
     _host_root: Option<TempDir>,
 }
 
@@ -116,7 +120,20 @@ pub(crate) struct TestNode {
     space: Arc<Space>,
     /// A passive node keeps open what its controllers would have taken.
     _resources: Option<Resources>,
-    _directory: TempDir,
+    directory: TempDir,
+}
+
+/// The nodes of this region have plain directories beside their pool.
+pub(crate) const DUAL_STORAGE: &str = "dual";
+
+fn backend(region: &str) -> Arc<dyn flocker_replicate::Backend> {
+    let memory = || Arc::new(MemoryBackend::new().expect("a backend"));
+    if region == DUAL_STORAGE {
+        return Arc::new(
+            flocker_replicate::DualBackend::new(memory(), memory()).expect("a backend"),
+        );
+    }
+    memory()
 }
 
 impl TestCluster {
@@ -204,9 +221,12 @@ impl TestCluster {
         let opened: Arc<dyn Engine> = engine.clone();
         let space = Arc::<Space>::default();
         let members = MemberView::default();
+        let backups: Arc<dyn BackupStore> = self.backups.clone();
+        let is_simulated = !address.ip().is_loopback();
         let platform = Platform {
+            backup_store: is_simulated.then_some(backups),
             clock: Arc::new(clock),
-            backend: Some(Arc::new(MemoryBackend::new().expect("a backend"))),
+            backend: Some(backend(region)),
             engine: Some(Box::new(move |_| Arc::clone(&opened))),
             state_disk: Some(space.clone()),
             members: Some(members.shown.subscribe()),
@@ -235,7 +255,7 @@ impl TestCluster {
             members,
             space,
             _resources: unused,
-            _directory: directory,
+            directory,
         });
     }
 
@@ -291,6 +311,11 @@ impl Drop for TestNode {
 }
 
 impl TestNode {
+    /// A client of its socket.
+    pub(crate) fn client(&self) -> Client {
+        Client::new(self.directory.path().join("api.sock"), WAIT_TIMEOUT)
+    }
+
     pub(crate) fn volume(&self, volume: &str) -> VolumeSpec {
         self.cx.map_view().volume_named(&name(volume)).expect("the volume exists").spec.clone()
     }

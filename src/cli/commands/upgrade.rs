@@ -12,6 +12,7 @@ use serde::Serialize;
 mod health;
 mod machine;
 mod plan;
+mod record;
 
 use super::node_add::install;
 use super::{Context, NOTHING_CHANGED, READING, confirm, unless_interrupted};
@@ -84,6 +85,9 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Vec<Name>, ApiErro
     let fleet = Fleet::inspect(&logins, cluster, &id).await?;
     let pending = fleet.pending(args).await?;
     if pending.is_empty() {
+        if let Some(client) = fleet.observer(None).filter(|_| !args.dry_run) {
+            record::clear(&client).await;
+        }
         return Ok(Vec::new());
     }
     let journal = pending.iter().find_map(|next| next.machine.journal.as_ref());
@@ -118,7 +122,7 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Vec<Name>, ApiErro
         let fleet = Fleet::inspect(&logins, Some(fleet.cluster), &id).await?;
         let (pending, rollout) = (fleet.pending(args).await?, Rollout { fleet: &fleet, ..rollout });
         for next in &pending {
-            Box::pin(rollout.upgrade(next)).await.map_err(|error| ApiError {
+            Box::pin(rollout.upgrade_with_record(next)).await.map_err(|error| ApiError {
                 message: format!("the upgrade stopped at {}: {}", next.node.name, error.message),
                 hint: if error.hint.is_empty() { RESUME.to_owned() } else { error.hint },
                 ..error
@@ -170,6 +174,12 @@ impl Rollout<'_> {
         let text = format!("{} cannot be drained: {}", next.node.name, report.obstacles.join("; "));
         Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("add --allow-downtime to stop these services while the agent restarts"))
+    }
+
+    async fn upgrade_with_record(&self, next: &Pending<'_>) -> Result<(), ApiError> {
+        let client =
+            self.fleet.observer(Some(next.machine)).unwrap_or_else(|| next.machine.client());
+        record::during(&client, &next.node.name, Box::pin(self.upgrade(next))).await
     }
 
     async fn upgrade(&self, next: &Pending<'_>) -> Result<(), ApiError> {
@@ -315,7 +325,7 @@ impl Rollout<'_> {
         loop {
             passed += 1;
             for client in clients.iter().flatten() {
-                let status = client.status().await;
+                let status = client.status_report().await.map(record::without_own_problem);
                 let obstacle = status.map_or_else(
                     |error| Some(error.message),
                     |status| requirement.obstacle(&status),

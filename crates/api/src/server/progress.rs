@@ -38,13 +38,13 @@ impl Server {
         let (lines, reader) = mpsc::channel(self.config.progress_queue);
         let (queue, patience) = (self.config.progress_queue, self.config.body_deadline);
         let operations = Arc::clone(&self.operations);
-        self.running.spawn(async move {
+        self.running.spawn(crate::caller::inherit(async move {
             let _slot = slot;
             let (progress, steps) = mpsc::channel(queue);
             let work = Box::pin(work(progress));
             let work = async move { work.await.map_err(|error| operations.describe(error)) };
             tell(Box::pin(work), steps, lines, patience, as_line).await;
-        });
+        }));
         let kind = HeaderValue::from_static("application/x-ndjson");
         ([(header::CONTENT_TYPE, kind)], Body::new(Lines(reader))).into_response()
     }

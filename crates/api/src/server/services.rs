@@ -163,7 +163,7 @@ async fn upgrade(server: &Arc<Server>, mut request: Request, has_body: bool) -> 
         }
     };
     let (operations, stop) = (Arc::clone(&server.operations), server.stopping.clone());
-    server.running.spawn(async move {
+    server.running.spawn(crate::caller::inherit(async move {
         let _slot = slot;
         let attached = async {
             match (upgrade.await.map(TokioIo::new), body) {
@@ -173,7 +173,7 @@ async fn upgrade(server: &Arc<Server>, mut request: Request, has_body: bool) -> 
             }
         };
         stop.run_until_cancelled(attached).await;
-    });
+    }));
     let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }

@@ -26,6 +26,11 @@ pub trait Credentials: Send + Sync {
 
     /// The role of a token, if it is valid.
     fn role(&self, token: &str) -> Option<Role>;
+
+    /// The name of a valid token.
+    fn name(&self, _token: &str) -> Option<String> {
+        None
+    }
 }
 
 /// As [`super::serve`], with limits of its own: nothing here can keep the unix socket from responding.
@@ -89,6 +94,11 @@ async fn authorize(
         server.discard(request);
         return response;
     };
+    // A token cannot act under another name.
+    let name = bearer.and_then(|(_, token)| credentials.name(token.trim()));
+    let caller = name.and_then(|name| HeaderValue::try_from(format!("token {name}")).ok());
+    let caller = caller.unwrap_or(HeaderValue::from_static("token"));
+    request.headers_mut().insert(crate::caller::HEADER, caller);
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let text = match required(request.method().as_str(), route) {
         Some(needed) if role >= needed => {

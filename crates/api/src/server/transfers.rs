@@ -32,13 +32,13 @@ async fn transfer(State(server): Shared, mut request: Request) -> Response {
     };
     let upgrade = hyper::upgrade::on(&mut request);
     let (operations, stop) = (Arc::clone(&server.operations), server.stopping.clone());
-    server.running.spawn(async move {
+    server.running.spawn(crate::caller::inherit(async move {
         let _slot = slot;
         match upgrade.await {
             Ok(stream) => operations.transfer(Box::new(TokioIo::new(stream)), stop).await,
             Err(error) => tracing::debug!(%error, "API connection upgrade failed"),
         }
-    });
+    }));
     let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, TRANSFER_PROTOCOL)];
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }

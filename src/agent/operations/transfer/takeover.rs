@@ -22,9 +22,11 @@ use super::findings::{Machine, Standing, running};
 use super::sources::Copy;
 use super::{Coordinator, End, Site, WORK_TIMEOUT, master, shortcomings, unless};
 use crate::agent::context::lookup::find_volume;
+use crate::agent::context::operation::{self, Operation};
 use crate::agent::deploy::project::unit;
 use crate::agent::operations::deployment::projects::{self, Origin};
 use crate::agent::snapshot::endpoint::REPLICATE_TIMEOUT;
+use crate::agent::state::operation_records::{Kind, Subject};
 use crate::api::{
     ApiError, ChangeKind, ChangedRecord, ErrorCode, ProjectOutcome, ProjectReply, ProjectRequest,
     StepState,
@@ -69,8 +71,14 @@ impl Coordinator {
         local: &BTreeSet<Name>,
         ready_within: Duration,
     ) -> Result<ProjectReply, ApiError> {
-        let (standing, verdict) = self.search(&request.project, request.plan, options).await?;
         let name = request.project.name.clone();
+        let mut operation = None;
+        if !request.plan {
+            let command = format!("flocker deploy -p {name} --take-over");
+            let subject = Subject::Project(name.clone());
+            operation = Some(operation::begin(&self.cx, subject, Kind::TakeOver, command).await?);
+        }
+        let (standing, verdict) = self.search(&request.project, request.plan, options).await?;
         if standing != Standing::New || request.clone_from.is_some() {
             let text = format!("project {name} already has data in the cluster");
             return Err(ApiError::new(ErrorCode::Busy, text).hint("deploy again to start on that"));
@@ -80,28 +88,39 @@ impl Coordinator {
         let preparing =
             Box::pin(self.prepare(&request, directory, machine.as_ref(), options, local));
         let prepared = unless(abandoned, preparing).await?;
-        if request.plan {
+        let Some(operation) = operation else {
             let origin =
                 Origin { directory: Some(&prepared.directory), mounts: Some(&prepared.mounts) };
             let mut reply =
-                Box::pin(projects::deploy(&self.cx, prepared.request.clone(), origin)).await?;
+                Box::pin(projects::deploy(&self.cx, prepared.request.clone(), origin)).await?.reply;
             reply.notes.extend(prepared.notes);
             return Ok(reply);
-        }
+        };
         for note in &prepared.notes {
             self.user.note(note.clone()).await;
         }
+        operation.step("volumes").await?;
         let mut progress = Progress::default();
-        let switching =
-            self.switch(request, &prepared, machine.as_ref(), ready_within, &mut progress);
-        match Box::pin(switching).await {
+        let switching = self.switch(
+            &operation,
+            request,
+            &prepared,
+            machine.as_ref(),
+            ready_within,
+            &mut progress,
+        );
+        let result = match Box::pin(switching).await {
             Ok(reply) => Ok(reply),
-            Err(error) => Err(Box::pin(self.undo(error, &name, machine.as_ref(), progress)).await),
-        }
+            Err(error) => {
+                Err(Box::pin(self.undo(&operation, error, &name, machine.as_ref(), progress)).await)
+            }
+        };
+        operation.end(result).await
     }
 
     async fn switch(
         &mut self,
+        operation: &Operation,
         request: ProjectRequest,
         prepared: &Prepared,
         machine: Option<&Machine>,
@@ -110,10 +129,11 @@ impl Coordinator {
     ) -> Result<ProjectReply, ApiError> {
         let (project, mut shortfalls) = (request.project.name.clone(), Vec::new());
         self.create_volumes(prepared, machine, progress, &mut shortfalls).await?;
+        operation.step("copy").await?;
         let stopped = unless(self.abandoned.clone(), async {
             self.fetch_images(prepared).await?;
             self.open_volumes(prepared, progress).await?;
-            self.copy(&project, &prepared.tasks, machine, progress).await
+            self.copy(operation, &project, &prepared.tasks, machine, progress).await
         })
         .await?;
         progress.is_committed = true;
@@ -127,7 +147,8 @@ impl Coordinator {
         // The mounts have been reported.
         let origin = Origin { directory: Some(&prepared.directory), mounts: Some(&[]) };
         let mut reply = loop {
-            let reply = Box::pin(projects::deploy(&self.cx, request.clone(), origin)).await?;
+            let reply =
+                Box::pin(projects::deploy_in(&self.cx, operation, request.clone(), origin)).await?;
             if !matches!(reply.outcome, ProjectOutcome::Fetching(_)) {
                 break reply;
             }
@@ -214,6 +235,7 @@ impl Coordinator {
     /// Copies everything, and stops the application before the last pass.
     async fn copy(
         &mut self,
+        operation: &Operation,
         project: &Name,
         tasks: &[Task],
         machine: Option<&Machine>,
@@ -231,6 +253,8 @@ impl Coordinator {
                 before = took;
             }
         }
+        // The last step, so that no barrier prolongs the downtime.
+        operation.step("switch").await?;
         if let Some(containers) = &containers {
             self.user.step("stop", StepState::Started, format!("stopping {containers}")).await;
         }

@@ -32,12 +32,19 @@ impl MemberView {
 }
 
 impl TestCluster {
-    /// Cuts a node off, and waits until both sides have noticed. It keeps running.
-    pub(crate) async fn isolate(&self, node: usize) {
+    /// Drops all traffic between a node and the others. It keeps running.
+    pub(crate) fn cut_off(&self, node: usize) {
         let alone = &self.nodes[node];
         locked(&self.isolated).insert(alone.cx.me);
+        let others = self.nodes.iter().filter(|other| other.cx.me != alone.cx.me);
+        others.for_each(|other| set_loss(alone, other, 1.0));
+    }
+
+    /// Cuts a node off, and waits until both sides have noticed.
+    pub(crate) async fn isolate(&self, node: usize) {
+        self.cut_off(node);
+        let alone = &self.nodes[node];
         let others = || self.nodes.iter().filter(|other| other.cx.me != alone.cx.me);
-        others().for_each(|other| set_loss(alone, other, 1.0));
         let is_apart = |other: &TestNode| {
             other.cx.is_suspected(alone.cx.me) && alone.cx.is_suspected(other.cx.me)
         };

@@ -1,54 +1,44 @@
-//! `flocker start`, `stop` and `restart`, in the order of `depends_on`.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! `flocker start`, `stop` and `restart`. The agent drives them, unless it is too old for that.
 
 use flocker_base::Name;
+use flocker_base::clock::millis;
 use futures_util::{StreamExt as _, stream};
 
 use super::session::inspect;
 use super::{names_of, selected};
-use crate::api::{ServiceChanged, ServiceReply, ServiceRequest, ServiceState};
+use crate::api::{ApiError, ServiceChanged, ServiceReply, ServiceRequest, ServiceState};
 use crate::cli::commands::services::{SETTLING, show_changed};
-use crate::cli::commands::{Context, MAY_GO_ON, unless_interrupted};
+use crate::cli::commands::{Context, MAY_GO_ON, transfers, unless_interrupted};
 use crate::cli::names::Spelled;
 use crate::cli::output::Ended;
-use crate::transfer::session::Definition;
-
-/// Half of the operations that an agent runs at a time.
-const MAX_REQUESTS: usize = 16;
-
-type Definitions = BTreeMap<Name, Definition>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
-    Start,
-    Stop,
-    Restart,
-}
+pub(super) use crate::transfer::lifecycle::Verb;
+use crate::transfer::lifecycle::{Batch, Definitions, Lifecycle, MAX_REQUESTS, plan};
+use crate::transfer::machine::Grant;
+use crate::transfer::messages::{Request, UNKNOWN_REQUEST};
 
 pub(super) async fn run(context: &Context, verb: Verb, asked: &[Spelled]) -> Result<(), Ended> {
     let chosen = selected(context, asked).await?;
-    let all = inspect(context, names_of(&selected(context, &[]).await?), false).await?.definitions;
-    context.announce(&context.project().await?.0)?;
-    let request = |service: Name| {
-        let state = chosen.iter().find(|one| one.name == service).map(|one| one.state);
-        let has_exited = matches!(state, Some(ServiceState::Completed | ServiceState::Failed));
-        let Definition { stopped, job, .. } = all.get(&service)?;
-        match verb {
-            Verb::Stop | Verb::Restart if state.is_none() => None,
-            Verb::Stop => (!stopped).then_some(ServiceRequest::Stop { service }),
-            _ if *stopped => Some(ServiceRequest::Start { service }),
-            Verb::Start if !has_exited || job.is_some() => None,
-            // A migration is repeated only if it is named.
-            _ if asked.is_empty() && state == Some(ServiceState::Completed) => None,
-            _ => Some(ServiceRequest::Restart { service }),
-        }
-    };
-    let mut layers = layers(&all, names_of(&chosen));
-    if verb == Verb::Stop {
-        layers.reverse();
+    let (project, _) = context.project().await?;
+    context.announce(&project)?;
+    if chosen.is_empty() && !asked.is_empty() {
+        return Err(ApiError::not_found("the service no longer exists").into());
     }
-    let services = send(context, layers, request).await?;
+    let request = Request::Lifecycle(Lifecycle {
+        project,
+        verb,
+        services: if asked.is_empty() { Vec::new() } else { names_of(&chosen) },
+        timeout_ms: context.timeout().map(millis),
+    });
+    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
+    let outcome = Box::pin(transfers::run(context, stream, request, Grant::default())).await;
+    let services: Vec<Name> = match outcome {
+        Err(error) if error.message == UNKNOWN_REQUEST => {
+            let all = inspect(context, names_of(&selected(context, &[]).await?), false).await?;
+            let chosen = chosen.into_iter().map(|service| (service.name, service.state)).collect();
+            send(context, plan(verb, &all.definitions, &chosen, !asked.is_empty())).await?
+        }
+        outcome => outcome?,
+    };
     let done = match verb {
         Verb::Start => "started",
         Verb::Stop => "stopped",
@@ -63,73 +53,28 @@ pub(super) async fn start_dependencies(
     all: &Definitions,
     of: &Name,
 ) -> Result<(), Ended> {
-    let request = |service: Name| {
-        (service != *of && all.get(&service)?.stopped).then_some(ServiceRequest::Start { service })
-    };
-    send(context, layers(all, vec![of.clone()]), request).await.map(drop)
+    let mut batches = plan(Verb::Start, all, &[(of.clone(), ServiceState::Running)].into(), true);
+    for batch in &mut batches {
+        batch.services.retain(|service| service != of);
+    }
+    send(context, batches).await.map(drop)
 }
 
-/// Returns the services that were changed. A failure ends it after that layer.
-async fn send(
-    context: &Context,
-    layers: Vec<Vec<Name>>,
-    request: impl Fn(Name) -> Option<ServiceRequest>,
-) -> Result<Vec<Name>, Ended> {
-    let (client, steps, mut changed) = (&context.client(SETTLING), &context.steps(), Vec::new());
-    for layer in layers {
-        let (names, requests): (Vec<_>, Vec<_>) =
-            layer.into_iter().filter_map(|name| Some((name.clone(), request(name)?))).unzip();
-        let (restarts, others): (Vec<_>, Vec<_>) =
-            requests.iter().partition(|one| matches!(one, ServiceRequest::Restart { .. }));
-        let sending = async {
-            let replies = stream::iter(others).map(|one| client.service(one, steps));
-            for reply in replies.buffer_unordered(MAX_REQUESTS).collect::<Vec<_>>().await {
-                reply?;
-            }
-            for restart in restarts {
-                client.service(restart, steps).await?;
-            }
-            Ok(())
-        };
-        unless_interrupted(sending, MAY_GO_ON).await?;
-        changed.extend(names);
+/// Sends a request for each service, and returns their names. A failure ends it after that batch.
+async fn send(context: &Context, batches: Vec<Batch>) -> Result<Vec<Name>, Ended> {
+    let client = &context.client(SETTLING);
+    let steps = &context.steps();
+    for Batch { verb, services } in &batches {
+        let replies = stream::iter(services.clone()).map(|service| async move {
+            let request = match verb {
+                Verb::Start => ServiceRequest::Start { service },
+                Verb::Stop => ServiceRequest::Stop { service },
+                Verb::Restart => ServiceRequest::Restart { service },
+            };
+            client.service(&request, steps).await.map(drop)
+        });
+        let replies = replies.buffer_unordered(MAX_REQUESTS).collect::<Vec<_>>();
+        unless_interrupted::<()>(async { replies.await.into_iter().collect() }, MAY_GO_ON).await?;
     }
-    Ok(changed)
-}
-
-/// These services and their dependencies, each in a later layer than those that it depends on.
-fn layers(all: &Definitions, mut pending: Vec<Name>) -> Vec<Vec<Name>> {
-    let needs = |name: &Name| all.get(name).map(|own| own.depends_on.clone()).unwrap_or_default();
-    let (mut left, mut layers) = (BTreeSet::new(), Vec::new());
-    while let Some(name) = pending.pop() {
-        if left.insert(name.clone()) {
-            pending.extend(needs(&name));
-        }
-    }
-    while !left.is_empty() {
-        let (free, waiting): (Vec<_>, Vec<_>) = left
-            .iter()
-            .cloned()
-            .partition(|name| needs(name).iter().all(|other| !left.contains(other)));
-        // Deployments of single services can leave a cycle.
-        let layer = if free.is_empty() { waiting } else { free };
-        left.retain(|name| !layer.contains(name));
-        layers.push(layer);
-    }
-    layers
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dependencies_come_first_and_a_cycle_comes_last() {
-        let names = |text: &str| Vec::from_iter(text.chars().map(|one| Name::new(one).unwrap()));
-        let needs = ["", "a", "ab", "e", "da"]
-            .map(|text| Definition { depends_on: names(text), ..Definition::default() });
-        let all = names("abcde").into_iter().zip(needs).collect();
-        assert_eq!(layers(&all, names("c")), ["a", "b", "c"].map(names));
-        assert_eq!(layers(&all, names("d")), ["a", "de"].map(names));
-    }
+    Ok(batches.into_iter().flat_map(|batch| batch.services).collect())
 }

@@ -17,6 +17,7 @@ use super::super::{Coordinator, Site, WORK_TIMEOUT, master};
 use super::{Progress, Task};
 use crate::agent::context::error::of_map;
 use crate::agent::context::nodes::has_docker;
+use crate::agent::context::operation::lock_names;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::{Content, MountChange};
@@ -188,7 +189,7 @@ impl Coordinator {
         shortfalls: &mut Vec<String>,
     ) -> Result<(), ApiError> {
         let (cx, Resolved { record, deployment, .. }) = (&self.cx, &prepared.resolved);
-        let _turn = self.cx.project_edits.lock().await;
+        let _names = lock_names(cx).await?;
         let (existing, mut placer) =
             (existing(cx), rules::placer(cx, deployment, &prepared.rules)?);
         let is_elsewhere = |store| machine.is_some_and(|machine| machine.site != Site::Node(store));

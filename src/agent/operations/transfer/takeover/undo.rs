@@ -12,24 +12,23 @@ use super::super::{Coordinator, Site, WORK_TIMEOUT, master};
 use super::Progress;
 use crate::agent::context::error::of_map;
 use crate::agent::context::lookup::find_volume;
+use crate::agent::context::operation::Operation;
 use crate::agent::operations::deployment::project_removal;
 use crate::agent::snapshot::trash;
 use crate::agent::state;
-use crate::api::{ApiError, DownRequest, ErrorCode, StepState};
+use crate::api::{ApiError, DownRequest, StepState};
 use crate::transfer::messages::{Command, MachineCommand, VolumeCommand};
 use crate::transfer::with_hint;
 
 /// How long the trash keeps volumes that services may have written to, and those that only have a copy.
 const KEEP_WRITTEN: Duration = Duration::from_secs(7 * 86_400);
 const KEEP_COPY: Duration = Duration::from_secs(1);
-/// A master refuses to remove a service that was deployed so recently that its map lacks it.
-const DOWN_ATTEMPTS: u32 = 100;
-const DOWN_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// Returns the error, with a hint that says how things stand.
     pub(super) async fn undo(
         &mut self,
+        operation: &Operation,
         error: ApiError,
         project: &Name,
         machine: Option<&Machine>,
@@ -44,9 +43,13 @@ impl Coordinator {
                 "Docker Compose is out of reach, so the project stays deployed",
             );
         }
+        // The project's services and volumes may now be those of a later deployment.
+        if operation.is_superseded() {
+            return with_hint(error, "nothing is undone: see 'flocker ps' and 'docker compose ps'");
+        }
         let mut outcome = Ok(());
         if progress.is_deployed {
-            outcome = Box::pin(self.remove_services(project)).await;
+            outcome = Box::pin(self.remove_services(operation, project)).await;
         }
         if let (Some(compose), Ok(())) = (progress.compose, &outcome) {
             outcome = self.links[compose]
@@ -73,7 +76,11 @@ impl Coordinator {
         }
     }
 
-    async fn remove_services(&mut self, project: &Name) -> Result<(), ApiError> {
+    async fn remove_services(
+        &mut self,
+        operation: &Operation,
+        project: &Name,
+    ) -> Result<(), ApiError> {
         let view = self.cx.map_view();
         let names =
             view.project(project).into_iter().flat_map(|listed| listed.spec.volumes.values());
@@ -81,15 +88,7 @@ impl Coordinator {
         let pinned: Vec<_> =
             volumes.filter(|volume| self.cx.pinned_by(*volume).is_some()).collect();
         let down = DownRequest { project: project.clone(), volumes: false };
-        let mut attempts = 1..DOWN_ATTEMPTS;
-        let removed = loop {
-            match project_removal::down(&self.cx, down.clone()).await {
-                Err(error) if error.code == ErrorCode::Busy && attempts.next().is_some() => {
-                    tokio::time::sleep(DOWN_INTERVAL).await;
-                }
-                removed => break removed,
-            }
-        };
+        let removed = project_removal::down_in(&self.cx, operation, down).await;
         for volume in pinned {
             if self.cx.pinned_by(volume).is_some() {
                 removed.clone()?;
@@ -131,7 +130,6 @@ impl Coordinator {
             && outcome.is_ok()
             && self.cx.map_view().project(project).is_some()
         {
-            let _turn = self.cx.project_edits.lock().await;
             self.cx
                 .map
                 .edit_annotated(

@@ -4,6 +4,7 @@ use flocker_base::Name;
 
 use super::*;
 
+mod interruptions;
 mod mismatches;
 
 const FILE: &str = "services: {db: {image: db, volumes: ['db_data:/data']}}\nvolumes: {db_data: }";

@@ -1,0 +1,152 @@
+//! Starts, stops and restarts a project's services in the order of `depends_on`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::Name;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::ServiceSpec;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::mpsc;
+
+use super::services;
+use crate::agent::context::operation::{self, Operation};
+use crate::agent::context::{Context, barrier};
+use crate::agent::deploy::project::unit;
+use crate::agent::model::Decode as _;
+use crate::agent::state::lifecycle::{Phase, named, schedule};
+use crate::agent::state::operation_records::{Kind, Subject};
+use crate::api::{ApiError, ErrorCode, Progress, ServiceState};
+use crate::transfer::lifecycle::{self, Batch, Definitions, Lifecycle, MAX_REQUESTS, Verb};
+use crate::transfer::session::Definition;
+
+pub(super) async fn begin(cx: &Arc<Context>, request: &Lifecycle) -> Result<Operation, ApiError> {
+    let kind = match request.verb {
+        Verb::Start => Kind::Start,
+        Verb::Stop => Kind::Stop,
+        Verb::Restart => Kind::Restart,
+    };
+    let mut command = format!("flocker {} -p {}", request.verb.word(), request.project);
+    command.extend(request.services.iter().map(|service| format!(" /{service}")));
+    operation::begin(cx, Subject::Project(request.project.clone()), kind, command).await
+}
+
+/// Returns the services that were changed.
+pub(super) async fn run(
+    cx: &Arc<Context>,
+    operation: &Operation,
+    request: &Lifecycle,
+    progress: mpsc::Sender<Progress>,
+) -> Result<Vec<Name>, ApiError> {
+    if plan(cx, request)?.is_empty() {
+        barrier::require_current(cx).await?;
+    }
+    let batches = plan(cx, request)?;
+    let limit = request.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
+    execute(cx, operation, &batches, limit, &progress).await?;
+    Ok(batches.into_iter().flat_map(|batch| batch.services).collect())
+}
+
+pub(super) async fn resume(cx: &Arc<Context>, operation: &Operation) -> Result<(), ApiError> {
+    let batches: Vec<Batch> = operation.parameters()?;
+    execute(cx, operation, &batches, Duration::MAX, &mpsc::channel(1).0).await
+}
+
+/// Stops or starts exactly these services within another operation, and waits for them. It can be repeated.
+pub(crate) async fn set_stopped(
+    cx: &Arc<Context>,
+    services: &[Name],
+    stopped: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let verb = if stopped { Verb::Stop } else { Verb::Start };
+    let all = definitions(cx, |_| true);
+    for mut layer in lifecycle::layers(&all, services.to_vec(), verb) {
+        layer.retain(|name| services.contains(name) && all.contains_key(name));
+        apply(cx, &Batch { verb, services: layer }, progress).await?;
+    }
+    Ok(())
+}
+
+/// The services that must start first. The members of one database cluster start together.
+pub(crate) fn dependencies(view: &MapView, service: &ServiceSpec) -> Vec<Name> {
+    let ensemble = service.options().ensemble();
+    let needed = service.options().depends_on.iter().flat_map(|on| named(view, &on.service));
+    needed
+        .filter(|other| ensemble.is_none() || other.options().ensemble() != ensemble)
+        .map(|other| other.name.clone())
+        .collect()
+}
+
+fn definitions(cx: &Context, is_included: impl Fn(&ServiceSpec) -> bool) -> Definitions {
+    let view = cx.map_view();
+    let define = |service: &ServiceSpec| Definition {
+        depends_on: dependencies(&view, service),
+        stopped: service.stopped,
+        job: schedule::job(&view, service, cx.clock.wall()),
+        ..Definition::default()
+    };
+    let included = view.services().map(|listed| &listed.spec).filter(|spec| is_included(spec));
+    included.map(|spec| (spec.name.clone(), define(spec))).collect()
+}
+
+fn plan(cx: &Context, request: &Lifecycle) -> Result<Vec<Batch>, ApiError> {
+    let Lifecycle { project, verb, services, .. } = request;
+    let view = cx.map_view();
+    let record = view.project(project);
+    let record =
+        record.ok_or_else(|| ApiError::not_found(format!("there is no project {project}")))?;
+    let all = definitions(cx, |spec| record.spec.services.values().any(|own| own == unit(spec)));
+    if let Some(unknown) = services.iter().find(|name| !all.contains_key(*name)) {
+        return Err(ApiError::not_found(format!("project {project} has no service {unknown}")));
+    }
+    let mut chosen = BTreeMap::new();
+    for name in all.keys().filter(|name| services.is_empty() || services.contains(name)) {
+        let state = match view.service_named(name).map(|listed| cx.phase(&listed.spec)) {
+            Some(Phase::Exited(0)) => ServiceState::Completed,
+            Some(Phase::Exited(_)) => ServiceState::Failed,
+            _ => ServiceState::Running,
+        };
+        chosen.insert(name.clone(), state);
+    }
+    Ok(lifecycle::plan(*verb, &all, &chosen, !services.is_empty()))
+}
+
+/// Each batch is a step, which records the batches that are left.
+async fn execute(
+    cx: &Arc<Context>,
+    operation: &Operation,
+    batches: &[Batch],
+    limit: Duration,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    for (index, batch) in batches.iter().enumerate() {
+        let step = batch.to_string();
+        operation.set_parameters(&&batches[index..])?;
+        operation.step(&step).await?;
+        tokio::time::timeout(limit, apply(cx, batch, progress)).await.map_err(|_elapsed| {
+            ApiError::new(ErrorCode::TimedOut, format!("timed out waiting to {step}"))
+                .hint("the operation may still be running: see 'flocker status'")
+        })??;
+    }
+    Ok(())
+}
+
+async fn apply(
+    cx: &Arc<Context>,
+    batch: &Batch,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let verb = batch.verb;
+    let change = |name: Name| async move {
+        match verb {
+            Verb::Restart => Box::pin(services::restart(cx, &name, progress)).await.map(drop),
+            Verb::Start | Verb::Stop => {
+                Box::pin(services::ensure_stopped(cx, &name, verb == Verb::Stop, progress)).await
+            }
+        }
+    };
+    let changes = stream::iter(batch.services.clone()).map(change).buffer_unordered(MAX_REQUESTS);
+    changes.collect::<Vec<_>>().await.into_iter().collect()
+}

@@ -1,0 +1,85 @@
+//! Backup repositories in memory, for clusters in virtual time, which cannot run restic.
+#![expect(clippy::disallowed_methods, reason = "it writes a volume's files")]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use flocker_base::sync::locked;
+use serde_json::{Value, json};
+
+use crate::restic::{BackupCall, BackupStore};
+
+/// A directory has no content.
+type Files = BTreeMap<PathBuf, Option<Vec<u8>>>;
+
+/// The description and the files of each snapshot, by repository.
+#[derive(Default)]
+pub(super) struct MemoryStore(Mutex<BTreeMap<String, Vec<(Value, Files)>>>);
+
+#[async_trait::async_trait]
+impl BackupStore for MemoryStore {
+    async fn run(&self, call: BackupCall<'_>) -> Result<Bytes, (i32, String)> {
+        let mut repositories = locked(&self.0);
+        let snapshots = repositories.entry(call.repository.to_owned()).or_default();
+        let is_named =
+            |(about, _): &(Value, Files)| call.operands.iter().any(|id| about["id"] == *id);
+        let named = snapshots.iter().find(|snapshot| is_named(snapshot)).map(|(_, files)| files);
+        let mut output = json!({});
+        match call.command {
+            "snapshots" => output = snapshots.iter().map(|(about, _)| about.clone()).collect(),
+            "dump" => {
+                return Ok(named.unwrap()[Path::new(&call.operands[1])].clone().unwrap().into());
+            }
+            "restore" => {
+                for (path, content) in named.unwrap() {
+                    match content {
+                        Some(content) => fs::write(call.directory.join(path), content).unwrap(),
+                        None => fs::create_dir_all(call.directory.join(path)).unwrap(),
+                    }
+                }
+            }
+            "forget" => snapshots.retain(|snapshot| !is_named(snapshot)),
+            "backup" => {
+                let snapshot = back_up(&call);
+                output = snapshot.0["summary"].clone();
+                snapshots.push(snapshot);
+            }
+            "init" | "cat" | "check" | "prune" | "unlock" => {}
+            other => panic!("restic {other} is not simulated"),
+        }
+        Ok(output.to_string().into())
+    }
+}
+
+fn back_up(call: &BackupCall<'_>) -> (Value, Files) {
+    let values = |name: &'static str| {
+        call.options.iter().filter_map(move |option| option.strip_prefix(name))
+    };
+    let mut files = Files::new();
+    match values("--stdin-filename=").next() {
+        Some(name) => drop(files.insert(name.into(), Some(call.input.to_vec()))),
+        None => read(call.directory, Path::new(&call.operands[0]), &mut files),
+    }
+    let id = blake3::hash(format!("{call:?}{:?}", flocker_simulator::now()).as_bytes()).to_string();
+    let about = json!({
+        "id": id,
+        "time": values("--time=").next().map(|time| time.replace(' ', "T") + "Z"),
+        "tags": values("--tag=").collect::<Vec<_>>(),
+        "summary": {
+            "snapshot_id": id,
+            "total_files_processed": files.values().flatten().count(),
+            "total_bytes_processed": files.values().flatten().map(Vec::len).sum::<usize>(),
+        },
+    });
+    (about, files)
+}
+
+fn read(root: &Path, path: &Path, files: &mut Files) {
+    files.insert(path.to_owned(), fs::read(root.join(path)).ok());
+    for entry in root.join(path).read_dir().into_iter().flatten() {
+        read(root, &path.join(entry.unwrap().file_name()), files);
+    }
+}
