@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) mod data;
 pub(crate) mod promises;
+mod restored;
 pub(crate) mod settled;
 
 use crate::cluster;
-use crate::history::{Action, Effect, History, history};
+use crate::history::{Effect, history};
 use crate::machine::containers::Container;
-use crate::projects::{COPY, STORE};
+use crate::projects::STORE;
 
 /// An agent cannot know of a fault that is younger than this.
 const NOTICE: Duration = Duration::from_secs(4);
@@ -41,41 +42,8 @@ pub(crate) enum Check {
     OneRelease,
     /// No service runs a release whose deployment was refused.
     RefusedReleaseNeverRuns,
-    /// A project stays whole when commands that create and remove its services overlap.
-    RivalCommandsKeepProject,
-}
-
-impl Check {
-    /// These fail until a deployment takes effect as a whole.
-    pub(crate) const DEFERRED: &[Self] =
-        &[Self::OneRelease, Self::RefusedReleaseNeverRuns, Self::RivalCommandsKeepProject];
-
-    /// Rival commands can leave a service twice, or outside its project, and some checks then fail as a consequence.
-    pub(crate) fn attributed(self, history: &History, project: &str) -> Self {
-        let follows = matches!(
-            self,
-            Self::Converges | Self::SuccessHappened | Self::NoDataLost | Self::MajorityKept
-        );
-        let changes = || {
-            history.actions.iter().filter(|action| {
-                action.effects.contains(&Effect::Redefine) && action.concerns(project)
-            })
-        };
-        let has_rival = |action: &Action| {
-            let since = data::disturbed_since(history, action.began);
-            let own = || changes().filter(|other| other.project == action.project);
-            let may_create = action.project == COPY
-                || own().any(|other| {
-                    other.effects.contains(&Effect::Stop) && other.began <= action.ended
-                });
-            may_create && own().filter(|other| other.overlaps(since, action.ended)).count() > 1
-        };
-        if follows && changes().any(|action| action.name != "upkeep" && has_rival(action)) {
-            Self::RivalCommandsKeepProject
-        } else {
-            self
-        }
-    }
+    /// A project's restore gives its services the data of one instant, and no later release.
+    RestoredStateExisted,
 }
 
 pub(crate) fn on_start(container: &Container) {

@@ -82,6 +82,7 @@ pub(crate) struct Write {
     /// The number that it has replaced.
     pub(crate) previous: Option<usize>,
     pub(crate) service: Service,
+    pub(crate) release: u32,
     pub(crate) node: usize,
     pub(crate) volume: VolumeId,
     pub(crate) epoch: Epoch,
@@ -114,6 +115,8 @@ pub(crate) struct History {
     pub(crate) losses: Vec<Loss>,
     /// When each release first ran.
     pub(crate) releases: BTreeMap<u32, Duration>,
+    /// When the deployment of each release began.
+    pub(crate) deployments: BTreeMap<u32, Duration>,
     pub(crate) refused_releases: Vec<(&'static str, u32)>,
     /// With the generation of the lease, because a forced promotion may repeat a run.
     pub(crate) scheduled_runs: BTreeSet<(ServiceId, u32, String)>,
@@ -202,7 +205,6 @@ impl History {
         project: &'static str,
         text: String,
     ) {
-        let check = check.attributed(self, project);
         if self.violations.iter().any(|earlier| earlier.check == check) {
             return;
         }

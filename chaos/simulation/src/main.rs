@@ -44,9 +44,6 @@ struct Arguments {
     /// Fail unless every operation and fault has occurred, and has overlapped with others.
     #[arg(long)]
     coverage: bool,
-    /// Also enforce the checks that are known to fail.
-    #[arg(long)]
-    strict: bool,
     /// Stop at the first seed that fails.
     #[arg(long)]
     fail_fast: bool,

@@ -67,6 +67,7 @@ impl Command {
     /// Builds the release's image on the node, as the operator would.
     pub(crate) fn deploy(via: &'static Machine, release: &Release, options: &str) -> Self {
         via.state().images.build(&release.built_image());
+        history().deployments.insert(release.number, now());
         let command =
             Self::new(via, release.project, &format!("deploy -f {} {options}", release.write()));
         let promise = options.contains("--wait").then_some(Promise::Released(release.number));
@@ -93,7 +94,7 @@ impl Command {
         };
         if code == 0 {
             history().end(number, Outcome::Done, "ok");
-            tokio::spawn(watch.verify());
+            tokio::spawn(watch.verify(format!("{stdout}{stderr}")));
             return Ok(stdout);
         }
         // A command that has reported a step has not refused as a whole.

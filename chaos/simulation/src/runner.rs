@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) mod child;
 
-use crate::checks::Check;
 use crate::history::Violation;
 use crate::{Arguments, faults, operations};
 
@@ -43,7 +42,6 @@ struct Totals {
     passed: u32,
     failed: u32,
     seconds: u64,
-    tolerated: BTreeMap<Check, Vec<u64>>,
     coverage: BTreeMap<String, Coverage>,
 }
 
@@ -72,14 +70,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     });
     let totals = locked(&totals);
     let is_covered = !arguments.coverage || totals.print_coverage();
-    for check in Check::DEFERRED.iter().filter(|_| !arguments.strict) {
-        let seeds = totals.tolerated.get(check).map_or(&[][..], Vec::as_slice);
-        println!(
-            "NOT ENFORCED: {check:?}, which {} seeds violate {:?}",
-            seeds.len(),
-            &seeds[..seeds.len().min(5)]
-        );
-    }
     println!("{} minutes simulated", totals.seconds / 60);
     println!("seeds: {} passed, {} failed", totals.passed, totals.failed);
     Ok(is_covered && totals.failed == 0)
@@ -146,12 +136,8 @@ impl Totals {
             sum.beside_operation += own.beside_operation;
             sum.beside_fault += own.beside_fault;
         }
-        for Violation { check, text, history } in report.violations {
-            if !arguments.strict && Check::DEFERRED.contains(&check) {
-                self.tolerated.entry(check).or_default().push(seed);
-            } else {
-                failure.get_or_insert(format!("{check:?}: {text}\n{}", history.join("\n")));
-            }
+        if let Some(Violation { check, text, history }) = report.violations.first() {
+            failure = Some(format!("{check:?}: {text}\n{}", history.join("\n")));
         }
         match failure {
             Some(failure) => {

@@ -21,8 +21,6 @@ use crate::random::{chance, pick, seconds};
 use plan::Plan;
 
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// For a node that was away to get the current map.
-const CATCH_UP: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(seed: u64, only: &[String]) {
     let plan = Plan::choose(seed, only);
@@ -111,10 +109,11 @@ async fn disturb(plan: &Plan) {
 }
 
 async fn recover(plan: &Plan, began: Duration) -> Result<(), String> {
-    sleep(CATCH_UP).await;
     // A broken release or a lost member can keep it from becoming quiet.
     if within(SETTLE_LIMIT / 4, is_quiet).await.is_ok() {
-        plan.projects.iter().copied().for_each(settled::one_release);
+        for project in plan.projects {
+            settled::one_release(project).await;
+        }
     }
     within(SETTLE_LIMIT, async || repair::run(plan.projects, began).await).await?;
     let status = within(SETTLE_LIMIT, async || {

@@ -38,10 +38,16 @@ pub(crate) enum Capability {
     Policies = 14,
     /// They report their problems only as sentences.
     Findings = 15,
+    /// They know neither releases nor the records of operations.
+    Operations = 16,
+    /// They cannot pause their writers for a restore point.
+    RestorePoints = 17,
+    /// They would run an isolated copy's schedules, and let it reach the outside.
+    Isolation = 18,
 }
 
 impl Capability {
-    const LAST: Self = Self::Findings;
+    const LAST: Self = Self::Isolation;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -56,6 +62,9 @@ impl Capability {
             Self::Policies => "change a policy without a restart",
             Self::Transfers => "transfer files",
             Self::Findings => "report typed problems",
+            Self::Operations => "record an operation",
+            Self::RestorePoints => "take a restore point",
+            Self::Isolation => "isolate a copy of a project",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

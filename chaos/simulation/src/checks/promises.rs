@@ -5,7 +5,7 @@ use std::time::Duration;
 use flocker_simulator::now;
 use tokio::time::sleep;
 
-use super::{Check, STOPPING, data};
+use super::{Check, STOPPING, data, restored};
 use crate::cluster::{self, TICK};
 use crate::history::{Action, Effect, Outcome, history};
 use crate::machine::containers::Container;
@@ -28,6 +28,8 @@ pub(crate) enum Promise {
     Imported(Service),
     /// It restarts, and not before its data is back.
     Restored(Service),
+    /// The same for all of its project, whose data is that of one instant.
+    ProjectRestored(Service),
     /// A one-off container runs.
     Ran,
 }
@@ -73,7 +75,9 @@ impl Watch {
                 has_ended && all.iter().all(|own| own.is_job() || own.release == release)
             }
             Promise::Stopped(service) => all.iter().all(|own| own.service != service),
-            Promise::Restarted(service) | Promise::Restored(service) => {
+            Promise::Restarted(service)
+            | Promise::Restored(service)
+            | Promise::ProjectRestored(service) => {
                 each(service, &|own| own.started >= self.action.began)
             }
             Promise::On(service, node) => each(service, &|own| own.node == node),
@@ -87,11 +91,14 @@ impl Watch {
         });
     }
 
-    /// The command has succeeded.
-    pub(crate) async fn verify(mut self) {
+    /// The command has succeeded, with this output.
+    pub(crate) async fn verify(mut self, output: String) {
         let ended = now();
-        if let Some(Promise::Restored(service)) = self.promise {
+        if let Some(Promise::Restored(service) | Promise::ProjectRestored(service)) = self.promise {
             self.verify_single_start(service);
+        }
+        if let Some(Promise::ProjectRestored(_)) = self.promise {
+            restored::verify(self.number, &output);
         }
         while self.pending.is_some() && now() < ended + STOPPING {
             self.look(true);

@@ -15,8 +15,12 @@ use crate::machine::containers::Container;
 use crate::random::pick;
 
 const FAILOVER_LIMIT: Duration = Duration::from_secs(90);
+/// Members are updated one at a time, and all serve in between.
+const ROLLOUT_LIMIT: Duration = Duration::from_secs(40);
 /// These stay in status after their cause has ended, and do not concern failover.
-const PAST: [ProblemKind; 6] = [
+const PAST: [ProblemKind; 8] = [
+    ProblemKind::ReleaseSuperseded,
+    ProblemKind::BackupInconsistent,
     ProblemKind::UnreplicatedWrites,
     ProblemKind::ServiceCrashing,
     ProblemKind::JobFailing,
@@ -55,6 +59,11 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
     for machine in members(&first) {
         let report = machine.client().status_report().await.map_err(|error| error.to_string())?;
         is_true(&report.status).map_err(|why| format!("on {}: {why}", machine.name))?;
+        if let Some(problem) =
+            report.problems.iter().find(|problem| problem.kind == ProblemKind::ReleaseIncomplete)
+        {
+            return Err(problem.entry.text.clone());
+        }
         if report.problems.iter().any(|problem| problem.kind == ProblemKind::PendingEdit) {
             let pending = cluster::query(machine, "pending ls").await;
             if pending["edits"]
@@ -147,22 +156,26 @@ pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
     Ok(())
 }
 
-/// For a project that only deployments have changed.
-pub(crate) fn one_release(project: &'static str) {
-    let serving = cluster::containers()
-        .into_iter()
-        .filter(|own| own.service.project == project && own.serves());
-    let releases: BTreeSet<_> = serving.map(|own| own.release).collect();
-    let mut history = history();
-    let is_whole = history
-        .causes(Effect::Redefine, project, Duration::ZERO, Duration::MAX)
-        .all(|action| action.text.contains(" deploy "));
-    if is_whole && releases.len() > 1 {
-        history.violate(
-            Check::OneRelease,
-            project,
-            format!("{project} runs the releases {releases:?}"),
-        );
+/// Releases may differ only if an operator has rolled one service back, or if status names a failed or stalled update.
+pub(crate) async fn one_release(project: &'static str) {
+    let is_whole = async || {
+        let serving = cluster::containers()
+            .into_iter()
+            .filter(|own| own.service.project == project && own.serves());
+        let releases: BTreeSet<_> = serving.map(|own| own.release).collect();
+        let is_asked_for = history()
+            .causes(Effect::Redefine, project, Duration::ZERO, Duration::MAX)
+            .any(|action| action.name.starts_with("rollback"));
+        let explains = |problem: &Problem| {
+            matches!(problem.kind, ProblemKind::UpdateFailed | ProblemKind::UpdateStalled)
+        };
+        if releases.len() <= 1 || is_asked_for || problems().await?.iter().any(explains) {
+            return Ok(());
+        }
+        Err(format!("{project} runs the releases {releases:?}"))
+    };
+    if let Err(why) = within(ROLLOUT_LIMIT, is_whole).await {
+        history().violate(Check::OneRelease, project, why);
     }
 }
 

@@ -97,8 +97,15 @@ impl Container {
         let file = self.data().join(self.service.name);
         let previous = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
         let Launch { volume, epoch, .. } = *self.launch;
-        let write =
-            Write { previous, service: self.service, node: self.node, volume, epoch, at: now() };
+        let write = Write {
+            previous,
+            service: self.service,
+            release: self.release,
+            node: self.node,
+            volume,
+            epoch,
+            at: now(),
+        };
         let number = checks::data::record(write, self.last_write);
         self.last_write = Some(number);
         self.next_write = now() + WRITE_INTERVAL;

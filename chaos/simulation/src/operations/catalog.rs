@@ -40,6 +40,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation(BROKEN_RELEASE, "deploy --wait"),
     operation("storage change", "deploy --wait"),
     operation("project clone", "deploy --clone-from shop"),
+    operation("isolated clone", "deploy --clone-from shop --isolate"),
     operation("down", "-p down").after(&["deploy"]).may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
     operation("down with volumes", "-p down --volumes --yes").after(&["deploy"]).may(&[Stop, Redefine, SetBack]),
     operation("stop", "-p stop").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
@@ -64,7 +65,11 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("import", "-p volume import VOLUME --from files --restart").may(&[SetBack]).promises(|it| Some(Promise::Imported(it.writer))),
     operation("branch drop", "volume branch drop BRANCH --yes").after(&["snapshot rollback"]).may(&[SetBack]),
     operation("volume restore", "-p backup restore VOLUME --replace").may(&[SetBack]).promises(|it| Some(Promise::Restored(it.writer))),
-    operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::Restored(it.writer))),
+    operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]).after(&["backup"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation("stopped restore", "-p backup restore --replace --no-start").may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("project rollback", "-p rollback --all --yes").after(&["deploy"]).may(&[Redefine]),
+    operation("project data rollback", "-p rollback --all --data --yes").after(&["deploy"]).may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation("return to a point", "-p rollback --all --point POINT --data --yes").after(&["restore point"]).may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
 ];
 
 /// These are for nodes that are down.
@@ -87,6 +92,9 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("label", "node label NODE rack=a"),
     operation("rebalance mode", "rebalance --mode off"),
     operation("snapshot", "-p snapshot create VOLUME"),
+    operation("restore point", "-p snapshot create --all --name NEW_NAME"),
+    operation("restore point rm", "-p snapshot rm --all POINT --yes").after(&["restore point"]),
+    operation("lift isolation", "isolation --all --lift schedules").after(&["isolated clone"]),
     operation("snapshot name", "-p snapshot name VOLUME SNAPSHOT NEW_NAME"),
     operation("snapshot rm", "-p snapshot rm VOLUME SNAPSHOT --yes").after(&["snapshot"]),
     operation("file restore", "-p snapshot restore VOLUME SNAPSHOT WRITER --to NEW_NAME"),
@@ -157,6 +165,10 @@ impl Target {
                     .map(|snapshot| &snapshot["id"])
                     .and_then(Value::as_str)?
                     .to_owned()
+            }
+            "POINT" => {
+                let history = query(self.via, &format!("-p {project} history")).await;
+                try_pick(history["restore_points"].as_array()?)?["name"].as_str()?.to_owned()
             }
             "BRANCH" => {
                 let volumes = self.via.client().status().await.ok()?.volumes;
@@ -253,7 +265,7 @@ impl Operation {
             "storage change" => {
                 Release { storage: Some(if chance(0.6) { "dir" } else { "pool" }), ..release }
             }
-            "project clone" => Release { project: COPY, ..release },
+            "project clone" | "isolated clone" => Release { project: COPY, ..release },
             _ => release,
         }
     }

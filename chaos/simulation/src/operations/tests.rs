@@ -31,8 +31,7 @@ volumes unmount: snapshot unmount; volumes rollback: snapshot rollback; volumes/
 volumes/edits roll-back-member: snapshot rollback; volumes/edits remove-member: volume rm";
 
 /// The last words of the commands that only read.
-const READING: &str =
-    "ls ps show status logs top stats jobs diff browse verify events doctor version completion";
+const READING: &str = "ls ps show status logs top stats jobs history diff browse verify events doctor version completion";
 
 /// Commands, and why the generator lacks them.
 const LEFT_OUT: [(&str, &str); 9] = [

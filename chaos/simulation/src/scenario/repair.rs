@@ -82,6 +82,9 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
                 ProblemKind::FieldConflict | ProblemKind::MemberMajority | ProblemKind::Misplaced,
                 Some(line),
             ) => command("", line, &[]).await,
+            (ProblemKind::NameConflict, Some(line)) if line.starts_with("service rm") => {
+                command("", &format!("{line} --yes"), &[Effect::Stop]).await
+            }
             (ProblemKind::NameConflict, Some(line)) => {
                 command("", &line.replace("NAME", &format!("other{}", rand::random::<u16>())), &[])
                     .await
@@ -89,7 +92,7 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
             (ProblemKind::PendingEdit, Some(line)) if has_refused_edit().await => {
                 command("", line, &[]).await
             }
-            (ProblemKind::RestoreIncomplete, Some(line)) => {
+            (ProblemKind::RestoreIncomplete | ProblemKind::OperationInterrupted, Some(line)) => {
                 command("", line, &[Effect::Stop, Effect::Redefine, Effect::SetBack]).await
             }
             (ProblemKind::NoMaster, Some(line)) if has_lost_nodes => {
