@@ -48,17 +48,18 @@ pub(super) async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<Service
     Ok(wanted)
 }
 
-/// After a deployment, runs those of its unchanged services again that have failed, or that have completed while
-/// other services changed. A new policy does not count as a change.
-pub(super) async fn rerun_exited(
+/// Returns the unchanged services that a deployment runs again, and reports them as changed: those that have failed,
+/// or that have completed while other services change. A new policy does not count as a change.
+pub(super) fn mark_due(
     cx: &Context,
     reply: &mut DeployReply,
     policy_only: &BTreeSet<String>,
-) -> Result<(), ApiError> {
+) -> Vec<ServiceSpec> {
     let services = reply.changes.iter_mut().filter(|line| line.record == ChangedRecord::Service);
     let (unchanged, changed): (Vec<_>, Vec<_>) = services
         .partition(|line| line.change == ChangeKind::Unchanged || policy_only.contains(&line.name));
     let is_changed = !changed.is_empty();
+    let mut due = Vec::new();
     for change in unchanged {
         let spec = change
             .name
@@ -69,9 +70,9 @@ pub(super) async fn rerun_exited(
         if let Some(spec) =
             spec.filter(|it| matches!(cx.phase(it), Phase::Exited(code) if code != 0 || is_changed))
         {
-            rerun(cx, &spec).await?;
+            due.push(spec);
             change.change = ChangeKind::Changed;
         }
     }
-    Ok(())
+    due
 }

@@ -89,6 +89,18 @@ pub(super) fn delay(view: &MapView, project: &Name) -> Option<String> {
     ))
 }
 
+/// Tries to finish the current release. One that cannot be applied must not block the one that replaces it.
+pub(super) async fn before_release(cx: &Arc<Context>, project: &Name) {
+    if let Err(error) = run(cx, project, false).await {
+        tracing::warn!(%project, %error, "the previous release cannot be applied");
+    }
+}
+
+/// Whether no pass over the current release has reached its end. One that only waits for a master has.
+pub(super) fn lacks_pass(view: &MapView, project: &Name) -> bool {
+    passes::unfinished(view, project).is_some_and(|work| work == Work::default())
+}
+
 /// Applies what it can of the current release. The caller has an operation on the project. `is_author` says
 /// that this operation has committed the release, so that no edit can be newer.
 pub(super) fn run<'a>(

@@ -10,7 +10,7 @@ use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
 use super::project_removal::removals;
 use super::release::Draft;
 use super::rules::{self, Rules};
-use super::shrunk;
+use super::{converge, shrunk};
 use crate::agent::context::Context;
 use crate::agent::context::operation::Operation;
 use crate::agent::deploy::project::history::History;
@@ -52,14 +52,30 @@ impl Deployed {
         reply.changes.extend(plan.changes.iter().cloned());
         let ruled = rules::rule_changes(cx, (&self.deployment, &self.rules), &plan.services);
         report_returning_routes(&view, &plan, &mut draft, &mut reply);
+        let policy_only = plan.policy_only(&existing);
+        // Reruns are part of the release, so that changed services wait for them. Alone, they make no release.
+        let changes_services = draft.wanted.services != draft.present.services;
+        if changes_services {
+            for exited in reruns::mark_due(cx, &mut reply, &policy_only) {
+                if let Some(service) = draft.wanted.services.get_mut(&exited.name) {
+                    service.spec.restarts = exited.restarts.wrapping_add(1);
+                }
+            }
+        }
 
         let committed = Box::pin(draft.commit(cx, op)).await?;
+        if converge::lacks_pass(&cx.map_view(), &self.record.name) {
+            return Err(ApiError::internal(committed.into_warnings().join("; "))
+                .hint("a newer release replaces it: correct the cause, and deploy again"));
+        }
         for shortfall in &plan.shortfalls {
             tracing::warn!("{shortfall}");
         }
-        if committed.delay.is_none() {
-            let rerun = reruns::rerun_exited(cx, &mut reply, &plan.policy_only(&existing)).await;
-            reply.warnings.extend(rerun.err().map(|error| error.message));
+        if committed.delay.is_none() && !changes_services {
+            for exited in reruns::mark_due(cx, &mut reply, &policy_only) {
+                let rerun = reruns::rerun(cx, &exited).await;
+                reply.warnings.extend(rerun.err().map(|error| error.message));
+            }
         }
         rules::report(&ruled, &mut reply);
         reply.changes.extend(removals(&view, &self.orphans));

@@ -58,7 +58,7 @@ pub(crate) async fn down_in(
     op: &Operation,
     request: DownRequest,
 ) -> Result<DeployReply, ApiError> {
-    converge::run(cx, &request.project, false).await?;
+    converge::before_release(cx, &request.project).await;
     let mesh = mesh(cx, |_| true);
     let existing = &mesh.existing;
     let (own, others): (Vec<_>, Vec<_>) =

@@ -61,7 +61,7 @@ pub(crate) async fn run(
     let request = report.request();
     let subject = Subject::Project(project.clone());
     let op = operation::begin(cx, subject, Kind::Rollback, request.command()).await?;
-    converge::run(cx, project, false).await?;
+    converge::before_release(cx, project).await;
     // Another operation may have come first.
     Plan::new(&cx.map_view(), &request)?;
     record_present(cx, project)?;

@@ -259,7 +259,7 @@ async fn deploy_prepared(
     origin: Origin<'_>,
     images: &Images,
 ) -> Result<ProjectReply, ApiError> {
-    converge::run(cx, &request.project.name, false).await?;
+    converge::before_release(cx, &request.project.name).await;
     let mut reply = Box::pin(deploy_with(cx, Some(op), &mut request, origin, images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
         if request.keep_logins {

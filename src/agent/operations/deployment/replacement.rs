@@ -71,7 +71,7 @@ pub(crate) async fn stop(
     project: &Name,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
-    converge::run(cx, project, false).await?;
+    converge::before_release(cx, project).await;
     record_present(cx, project)?;
     let view = cx.map_view();
     let found = Definitions::read(&view, project);

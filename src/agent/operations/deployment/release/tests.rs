@@ -396,3 +396,31 @@ async fn a_change_through_an_older_node_stays_and_becomes_a_release() {
     roll_back(node, |_| {}).await.unwrap();
     assert_eq!(versions(node), "db=1 web=2");
 }
+
+#[tokio::test]
+async fn a_release_that_cannot_be_applied_fails_and_does_not_block_the_next() {
+    let cluster = start(1, &["web"]).await;
+    let node = &cluster.nodes[0];
+    // The map refuses a history of this size.
+    let directory = Some("x".repeat(40_000));
+    let failed = node.api.release_project(request(&file("2", &["web"])), directory).await;
+    assert_eq!(failed.unwrap_err().code, ErrorCode::Internal);
+    deploy(node, "3", &["web"]).await;
+    until_versions(node, "web=3").await;
+}
+
+#[tokio::test]
+async fn the_rerun_of_an_unchanged_job_is_part_of_the_release() {
+    const REST: &str = "  job: {image: job}\n  \
+        web: {image: web, expose: [1], depends_on: {job: {condition: service_completed_successfully}}}";
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    cluster.up(&(file("1", &["db"]) + REST)).await;
+    let (host, job) = cluster.running("job").await;
+    host.engine.exit(job.service, 0);
+    cluster.until_state("job", ServiceState::Completed).await;
+    cluster.up(&(file("2", &["db"]) + REST)).await;
+    let target = Target::read(&node.cx.map_view(), &name("test")).unwrap();
+    assert_eq!(target.body.definitions.services[&name("job")].spec.restarts, 1);
+    assert_eq!(node.service("job").restarts, 1);
+}
