@@ -152,7 +152,10 @@ async fn inject(
         Fault::Kill => drop(fleet.kill(master).await?),
         Fault::Move => match other.flocker(&["move", "ledger", "--to", HOSTS[other.host]]).await {
             // A volume that is being replaced does not move.
-            Err(error) if error.to_string().contains("import into") => {}
+            Err(error)
+                if ["import into", "the restore of"]
+                    .iter()
+                    .any(|text| error.to_string().contains(*text)) => {}
             moved => drop(moved?),
         },
         Fault::Partition => {

@@ -63,6 +63,18 @@ pub(crate) async fn choose(
     for project in deployed {
         let selection = Selection { volume: None, project: Some(project.clone()) };
         let found = archive.find(&catalog, &selection).await?;
+        // Backups from before an opt-out or a removal must not bring an old release back.
+        if !names_backup_of(archive, &project)
+            && all.volumes_of(&project).all(|volume| volume.backups.off)
+        {
+            if let Some((_, last)) = newest(&found) {
+                choice.warnings.push(format!(
+                    "project {project} no longer backs up a volume, and gets its latest definitions: for those of its last backup, add --at {}",
+                    last.name()
+                ));
+            }
+            continue;
+        }
         let Some(mut state) =
             Box::pin(find_state(archive, &catalog, &project, found.clone())).await?
         else {
@@ -92,6 +104,11 @@ pub(crate) async fn choose(
     Ok(choice)
 }
 
+/// Whether `--at` names a backup of this project.
+fn names_backup_of(archive: &Archive, project: &Name) -> bool {
+    archive.named.as_ref().is_some_and(|(_, of)| of.as_ref() == Some(project))
+}
+
 /// The newest whole state, or else the newest. `found` has the backups of every volume that the project
 /// has ever had, so one that was removed and deployed again finds its data.
 async fn find_state(
@@ -100,7 +117,7 @@ async fn find_state(
     project: &Name,
     mut found: Found,
 ) -> Result<Option<State>, ApiError> {
-    let is_named = archive.named.as_ref().is_some_and(|(_, of)| of.as_ref() == Some(project));
+    let is_named = names_backup_of(archive, project);
     let needed = |definitions: &Definitions| {
         let own = definitions.volumes_of(project).filter(|volume| definitions.needs_backup(volume));
         Vec::from_iter(own.map(|volume| volume.id))
@@ -113,7 +130,16 @@ async fn find_state(
             let mut unlisted = needed(&latest);
             unlisted.retain(|volume| !found.contains_key(volume));
             found.extend(archive.of(catalog, &unlisted).await?);
-            anchor = oldest_of_latest(&found, &needed(&latest)).unwrap_or(anchor);
+            if let Some(oldest) = oldest_of_latest(&found, &needed(&latest)) {
+                // Earlier definitions may lack the volume whose backup was asked for.
+                let earlier = archive.definitions_of(oldest.0, &oldest.1).await?;
+                let has_volume = earlier.is_some_and(|(earlier, _)| {
+                    earlier.volumes.iter().any(|volume| volume.id == anchor.0)
+                });
+                if has_volume || !is_named {
+                    anchor = oldest;
+                }
+            }
         }
         let (volume, anchor) = anchor;
         if let Some((definitions, saved_at)) = archive.definitions_of(volume, &anchor).await? {
@@ -189,6 +215,24 @@ pub(crate) fn inconsistency(backups: &[&Backup]) -> Option<String> {
 }
 
 impl Choice {
+    /// Keeps a copy from taking its original's traffic, also while that is down.
+    pub(crate) fn drop_addresses(&mut self) {
+        let saved = &mut self.selected.saved;
+        let mut addresses =
+            Vec::from_iter(saved.routes.drain(..).map(|route| route.key.to_string()));
+        for project in &mut saved.projects {
+            for endpoints in project.spec.endpoints.values_mut() {
+                addresses.extend(endpoints.ports.iter().map(ToString::to_string));
+                endpoints.ports.clear();
+            }
+        }
+        for address in addresses {
+            self.warnings.push(format!(
+                "{address} is not restored, because it is the original's: add a route with 'flocker route add'"
+            ));
+        }
+    }
+
     fn add(&mut self, project: &Name, state: &State, found: &Found) {
         let backups = Vec::from_iter(state.backups.values());
         let Some(first) = backups.iter().min_by_key(|backup| backup.taken) else { return };

@@ -11,19 +11,33 @@ use super::definitions;
 use super::saved::volume_owner;
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
+use crate::agent::context::operation;
 use crate::agent::restore_point;
 use crate::agent::state::annotations::BACKUP_UPLOAD;
 use crate::agent::state::backups::schedule::{Candidate, Schedule, next_point};
 use crate::agent::state::backups::{self, Settings};
+use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::state::releases;
 use crate::agent::state::restore_points::Cause;
 use crate::agent::volume::pending_edits::master_of;
-use crate::api::ApiError;
+use crate::api::{ApiError, ErrorCode};
 use crate::transfer::backup::{Origin, Upload};
 
 /// While a node runs an older release, each master backs its volumes up by itself.
 pub(crate) fn is_supported(cx: &Context) -> bool {
     capabilities::require(cx, Capability::RestorePoints).is_ok()
+}
+
+/// Waits for a deployment, and refuses while the data may be partly replaced. Unlike an edit, a backup
+/// does not keep an interrupted operation from being resumed.
+pub(crate) async fn admit(cx: &Arc<Context>, project: &Name) -> Result<(), ApiError> {
+    let subject = Subject::Project(project.clone());
+    drop(operation::begin(cx, subject.clone(), Kind::RestorePoint, "").await?);
+    if operation::is_replacing_data(cx, &subject) {
+        return Err(ApiError::new(ErrorCode::Busy, "a restore or rollback is in progress")
+            .hint("wait for it to finish: flocker status"));
+    }
+    Ok(())
 }
 
 pub(crate) fn project_of(view: &MapView, volume: VolumeId) -> Option<&Name> {

@@ -114,8 +114,7 @@ async fn take_point(
     settings: &Settings,
     project: &Name,
 ) -> Result<(), ApiError> {
-    let scope = Scope::Project(project.clone());
-    operation::admit(cx, &scope).await?;
+    point::admit(cx, project).await?;
     // Failing definitions have their own retries, and must not hold the data up.
     if settings.record(&cx.map_view(), None).backup.failures == 0 {
         let _turn = cx.backups.turn(false).lock().await;
@@ -123,7 +122,7 @@ async fn take_point(
             drop(job::run(cx, None, Job::Backup, None, unobserved()).await);
         }
     }
-    operation::admit(cx, &scope).await?;
+    point::admit(cx, project).await?;
     let Some(settings) = enabled(cx) else { return Ok(()) };
     let covered = point::covered(&cx.map_view()).remove(project).unwrap_or_default();
     let due = point::due(cx, &settings, project, &covered);

@@ -51,7 +51,7 @@ pub(crate) fn of(view: &MapView, service: &ServiceSpec) -> Restrictions {
 }
 
 /// The mark of each project, and that of the services without one. A project that is down keeps its mark
-/// while it has a volume.
+/// unless it had volumes, and all are removed.
 pub(crate) fn marks(view: &MapView) -> BTreeMap<Option<Name>, Mark> {
     let volumes: BTreeSet<Name> = view
         .volumes()
@@ -62,6 +62,7 @@ pub(crate) fn marks(view: &MapView) -> BTreeMap<Option<Name>, Mark> {
         .projects()
         .filter(|project| {
             !project.services.is_empty()
+                || project.volumes.is_empty()
                 || project.volumes.values().any(|own| volumes.contains(own))
         })
         .filter_map(|project| projects::history(view, &project.name)?.isolation);

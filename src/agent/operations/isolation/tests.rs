@@ -62,6 +62,16 @@ async fn a_copy_stays_isolated_through_deployments_rollbacks_and_down() {
 }
 
 #[tokio::test]
+async fn a_copy_without_volumes_stays_isolated_through_down() {
+    let cluster = TestCluster::with_containers(1).await;
+    let file = "services: {web: {image: web}}";
+    deploy_isolated(&cluster, file).await.unwrap();
+    cluster.nodes[0].api.down(DownRequest { project: name("test"), volumes: false }).await.unwrap();
+    cluster.up(file).await;
+    assert!(starts_isolated(&cluster, "web"));
+}
+
+#[tokio::test]
 async fn lifting_the_network_restarts_the_containers_and_does_not_free_a_later_copy() {
     let cluster = TestCluster::with_containers(2).await;
     deploy_isolated(&cluster, APP).await.unwrap();

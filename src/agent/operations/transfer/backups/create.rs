@@ -9,7 +9,6 @@ use super::{MAX_AT_ONCE, Reporter, subjects};
 use crate::agent::backup::{self, choice, definitions, point};
 use crate::agent::context::barrier::catch_up;
 use crate::agent::context::operation;
-use crate::agent::state::operation_records::Subject;
 use crate::api::ApiError;
 use crate::transfer::backup::{Backup, BackupCommand, Selection, Upload};
 
@@ -28,7 +27,7 @@ pub(super) async fn run(user: &Reporter, selection: &Selection) -> Result<Vec<Ba
     let mut uploads = BTreeMap::<VolumeId, Upload>::new();
     for (project, own) in &projects {
         let taking = async {
-            operation::admit(cx, &Subject::Project(project.clone())).await?;
+            point::admit(cx, project).await?;
             if selection.volume.is_some() || !point::is_supported(cx) {
                 return Ok(BTreeMap::new());
             }

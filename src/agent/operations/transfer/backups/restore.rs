@@ -65,6 +65,14 @@ impl Task {
     async fn new(cx: &Context, archive: Archive, request: Restore) -> Result<Self, ApiError> {
         let is_empty = cx.map_view().services().next().is_none();
         let mut choice = Box::pin(choose(&archive, &request, is_empty)).await?;
+        let has_original = request
+            .selection
+            .project
+            .as_ref()
+            .is_some_and(|name| cx.map_view().project(name).is_some());
+        if request.isolation.network && request.rename.is_some() && has_original {
+            choice.drop_addresses();
+        }
         let saved = &mut choice.selected.saved;
         if request.is_drill {
             saved.receivers.clear();

@@ -2,10 +2,13 @@
 
 use super::*;
 use crate::agent::backup::{self, point};
+use crate::agent::context::operation;
 use crate::agent::diagnosis::notifications;
 use crate::agent::operations::network_range;
+use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::wiring::testing::DUAL_STORAGE;
 use crate::api::{Destination, MoveRequest, NotifyRequest};
+use crate::transfer::isolation::Restrictions;
 
 async fn unscheduled(regions: &[&str], file: &str) -> TestCluster {
     let cluster = TestCluster::in_regions(regions).await;
@@ -223,4 +226,54 @@ async fn the_earlier_migration_runs_again_before_its_application_starts() {
         assert_eq!(cluster.instances("app").await.len(), 1);
         assert_eq!(cluster.nodes[0].service("app").engine.container().unwrap().image, "app:1");
     }
+}
+
+#[tokio::test]
+async fn a_backup_leaves_an_interrupted_restore_to_be_resumed() {
+    let cluster = TestCluster::without_controllers(1).await;
+    let cx = &cluster.nodes[0].cx;
+    let subject = Subject::Project(name("test"));
+    let op = operation::begin(cx, subject.clone(), Kind::Restore, "").await.unwrap();
+    op.step("download").await.unwrap();
+    drop(op);
+    assert_eq!(point::admit(cx, &name("test")).await.unwrap_err().code, ErrorCode::Busy);
+    assert!(operation::is_replacing_data(cx, &subject));
+}
+
+#[tokio::test]
+async fn a_project_whose_volumes_have_opted_out_gets_its_latest_release() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    back_up(&cluster, project()).await;
+    for volume in ["uploads", "db-volumes"].map(name) {
+        let policy = Policy { off: true, ..Policy::default() };
+        ask::<()>(&cluster, BackupRequest::Set { volume, policy, reset: false }).await.unwrap();
+    }
+    cluster.up(&with("  added: {image: app}")).await;
+    back_up(&cluster, project()).await;
+    assert!(plan(&cluster).await.outcome.unwrap().items.iter().any(|item| item.name == "added"));
+}
+
+#[tokio::test]
+async fn a_named_backup_is_restored_although_its_volume_is_newer_than_the_other_backups() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    back_up(&cluster, project()).await;
+    let file = with("  added: {image: app, volumes: ['extra:/extra']}");
+    cluster.up(&file.replace("{data:", "{extra: , data:")).await;
+    cluster.settle().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let made = back_up(&cluster, volume("extra")).await;
+    let at = made.iter().find(|own| own.volume.is_some()).map(|own| own.name().to_owned());
+    let asked = Restore { source: Source { from: None, at }, is_plan: true, ..replace() };
+    let planned = restore(&cluster, &asked).await.unwrap();
+    assert_eq!(planned.items.iter().filter(|item| item.backup.is_some()).count(), 3);
+}
+
+#[tokio::test]
+async fn a_drill_takes_no_route_of_an_original_that_is_down() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    back_up(&cluster, project()).await;
+    remove_project(&cluster).await;
+    let drill = Restore { rename: Some(name("drill")), isolation: Restrictions::ALL, ..replace() };
+    restore(&cluster, &drill).await.unwrap();
+    assert_eq!(cluster.nodes[0].cx.map_view().routes().count(), 0);
 }
