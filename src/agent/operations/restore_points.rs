@@ -64,7 +64,23 @@ async fn create(
     if point.volumes.is_empty() {
         return Err(ApiError::not_found(format!("project {project} has no volume with data")));
     }
-    Ok(point)
+    keep_if_complete(cx, project, point)
+}
+
+/// No rollback accepts a point that lacks a volume, so it is removed and its name is free again.
+fn keep_if_complete(
+    cx: &Context,
+    project: &Name,
+    point: RestorePoint,
+) -> Result<RestorePoint, ApiError> {
+    let Some(volume) = point.volumes.iter().find(|volume| volume.snapshot.is_none()) else {
+        return Ok(point);
+    };
+    remove(cx, project, &point.name, false)?;
+    let why = volume.fault.as_deref().unwrap_or("no live node has one");
+    let text = format!("cannot get a snapshot of volume {}: {why}", volume.name);
+    Err(ApiError::new(ErrorCode::Busy, text)
+        .hint("no restore point was created: see 'flocker status'"))
 }
 
 async fn check_name(

@@ -24,6 +24,7 @@ use crate::cli::output::{self, Ended};
 use crate::cli::{error, remote};
 use crate::engine::docker;
 use crate::render::values::clean;
+use crate::transfer::backup::BackupRequest;
 use crate::transfer::link::{Link, Signaller, decode};
 use crate::transfer::machine::{Grant, Machine};
 use crate::transfer::messages::{Location, Outcome, Place, Request, Signal, Transferred};
@@ -62,12 +63,16 @@ pub(super) async fn run<T: DeserializeOwned>(
     // The agent undoes nothing of these, so Ctrl-C ends the command at once, with this hint.
     let hint = match request {
         Request::Inspect { .. } => Some(NOTHING_CHANGED),
-        Request::Rollback(_) => Some(MAY_GO_ON),
+        Request::Rollback(_) | Request::RestorePoint(_) => Some(MAY_GO_ON),
         _ => None,
+    };
+    let termination = match hint {
+        Some(_) => Termination(Vec::new()),
+        None => Termination::listen_with(is_ended_by_hangup(&request))?,
     };
     agent.send(Signal::Request(Box::new(request))).await;
     let following = async {
-        let following = follow(context, agent, signals, hint.is_none());
+        let following = follow(context, agent, signals, termination);
         let outcome = if let Some(hint) = hint {
             unless_interrupted(following, hint).await
         } else {
@@ -86,15 +91,24 @@ pub(super) async fn run<T: DeserializeOwned>(
     }
 }
 
+/// The agent finishes the other requests when the terminal is lost, as it does when the connection is.
+const fn is_ended_by_hangup(request: &Request) -> bool {
+    !matches!(request, Request::Lifecycle(_) | Request::Backup(BackupRequest::Restore(_)))
+}
+
 /// The signals that ask this process to end. Once they are listened to, none of them ends it by itself.
 pub(super) struct Termination(Vec<tokio::signal::unix::Signal>);
 
 impl Termination {
     pub(super) fn listen() -> Result<Self, ApiError> {
+        Self::listen_with(true)
+    }
+
+    fn listen_with(hangup: bool) -> Result<Self, ApiError> {
         // Under `nohup`, the end of the terminal session must not end the transfer.
         let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter();
         let all = kinds
-            .chain((!ignores_hangup()).then(SignalKind::hangup))
+            .chain((hangup && !ignores_hangup()).then(SignalKind::hangup))
             .map(signal)
             .collect::<io::Result<_>>();
         all.map(Self).map_err(|error| ApiError::internal(format!("cannot handle signals: {error}")))
@@ -122,15 +136,14 @@ fn ignores_hangup() -> bool {
         .is_some_and(|mask| mask & 1 == 1)
 }
 
-/// Shows the progress. If the request `changes` something, the first Ctrl-C asks the agent to undo its work,
+/// Shows the progress. The first signal of `termination` asks the agent to undo its work,
 /// and the second stops waiting for that.
 async fn follow(
     context: &Context,
     agent: Signaller,
     mut signals: mpsc::Receiver<Signal>,
-    changes: bool,
+    mut termination: Termination,
 ) -> Outcome {
-    let mut termination = if changes { Termination::listen()? } else { Termination(Vec::new()) };
     let (bar, is_shown, mut is_interrupted) =
         (context.bar(), !context.json() && !context.quiet(), false);
     let interrupted = || ApiError::new(ErrorCode::Interrupted, "interrupted").hint(MAY_GO_ON);
@@ -350,5 +363,17 @@ fn show(
         Ok(())
     } else {
         output::result(&format!("{}\n", clean(text)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transfer::backup::Restore;
+
+    #[test]
+    fn a_lost_terminal_does_not_end_a_restore() {
+        assert!(!is_ended_by_hangup(&Request::Backup(BackupRequest::Restore(Restore::default()))));
+        assert!(is_ended_by_hangup(&Request::Backup(BackupRequest::Disable)));
     }
 }

@@ -225,3 +225,15 @@ async fn a_named_point_keeps_its_snapshots_until_it_is_removed() {
     until_kept(0).await;
     assert_eq!(remove(false).await.expect_err("it is gone").code, ErrorCode::NotFound);
 }
+
+#[tokio::test]
+async fn a_requested_point_that_lacks_a_volume_fails_and_is_not_kept() {
+    let cluster = cluster().await;
+    let node = &cluster.nodes[0];
+    let mut point = take(node).await;
+    let taken = point.name.clone();
+    point.volumes[0].snapshot = None;
+    let error = keep_if_complete(&node.cx, &name("test"), point).expect_err("fails");
+    assert_eq!(error.code, ErrorCode::Busy);
+    assert_eq!(restore_points::find(&node.cx.map_view(), &name("test"), &taken), None);
+}
