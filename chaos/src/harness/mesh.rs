@@ -264,7 +264,8 @@ impl Mesh {
     pub async fn edit_at(&self, node: usize, snapshot_every: Duration) -> Result<DeployReply> {
         let binary = self.binary.display().to_string();
         let text = manifest(&[&binary, "tally"], &[], snapshot_every);
-        let deployment = flocker::manifest::parse("chaos", text.as_bytes(), &|_| None)?;
+        let deployment = flocker::manifest::parse("chaos", text.as_bytes(), &|_| None)
+            .map_err(|fault| anyhow::anyhow!("{fault:?}"))?;
         Ok(self.nodes.get(node).context("no such node")?.client().deploy(deployment).await?)
     }
 

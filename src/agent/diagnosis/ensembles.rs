@@ -10,7 +10,7 @@ use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
 use crate::agent::finding::{Finding, Kind};
 use crate::agent::model::Decode as _;
-use crate::agent::state::{ensembles, lifecycle};
+use crate::agent::state::{ensembles, lifecycle, updates};
 use crate::api::{ServiceState, Status, VolumeStatus};
 use crate::manifest::recognition::{Candidate, needs_majority, recognize};
 
@@ -30,6 +30,7 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
                     .chain([Kind::ServiceDown.of_service(&one.name)])
             });
             found.extend(risk(cx, &view, &name, &all, status).map(|risk| risk.caused_by(causes)));
+            found.extend(stalled_update(&view, &name, &all));
         }
     }
     found.extend(view.projects().flat_map(|it| undeclared(&view, &it.spec)));
@@ -87,6 +88,16 @@ fn about_volume(
         let text = format!("member {name} is down {state} see 'flocker service replace --help'");
         *entry = Finding::warning(id.clone(), text).caused_by([Kind::NodeDown.of_node(&node)]);
     }
+}
+
+/// An update takes no majority, so it can wait for a member that an operator has stopped.
+fn stalled_update(view: &MapView, name: &str, all: &[&ServiceSpec]) -> Option<Finding> {
+    let stopped = &all.iter().find(|member| member.stopped)?.name;
+    let waiting =
+        all.iter().find(|member| !member.stopped && updates::pending(view, member).is_some())?;
+    let text = format!("the update of {name} is unfinished, and its member {stopped} is stopped");
+    let stalled = Finding::warning(Kind::UpdateStalled.of_service(&waiting.name), text);
+    Some(stalled.command(format!("flocker service start /{stopped}")))
 }
 
 /// Whether one failure can take the majority, or both members of a pair that needs none.

@@ -1,6 +1,8 @@
 //! Reports the releases that are not fully applied, and those that have lost to a rival.
 
-use flocker_base::Name;
+use std::time::Duration;
+
+use flocker_base::{Name, WallTime};
 use flocker_gossip::map::MapView;
 
 use crate::agent::context::Context;
@@ -8,23 +10,29 @@ use crate::agent::finding::{Finding, Kind};
 use crate::agent::state::releases::target::Target;
 use crate::agent::state::releases::{self, Cause, Release, passes};
 
+/// For so long, a new release is shown only as an operation.
+const FIRST_PASS: Duration = Duration::from_secs(30);
+
 pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
     let mut found = Vec::new();
     for project in releases::projects(view) {
-        let own = incomplete(view, &project).into_iter().chain(lost(cx, view, &project));
+        let own =
+            incomplete(view, &project, cx.clock.wall()).into_iter().chain(lost(cx, view, &project));
         found.extend(own.map(|own| own.command(format!("flocker history -p {project}"))));
     }
     found
 }
 
-fn incomplete(view: &MapView, project: &Name) -> Option<Finding> {
-    let reason = match passes::unfinished(view, project)? {
+fn incomplete(view: &MapView, project: &Name, now: WallTime) -> Option<Finding> {
+    let work = passes::unfinished(view, project)?;
+    let release = releases::current(view, project)?;
+    let reason = match work {
         passes::Work { left: Some(left), .. } => left.reason,
         work if work.is_contested => "it is replacing the changes of another release".to_owned(),
-        // The first pass is shown as an operation.
-        _ => return None,
+        _ if now.saturating_since(release.created) < FIRST_PASS => return None,
+        _ => "its records could not be written; deploy again".to_owned(),
     };
-    let number = releases::current(view, project)?.id.number;
+    let number = release.id.number;
     let text = format!("release {number} of project {project} is not fully applied yet");
     Some(Finding::warning(Kind::ReleaseIncomplete.of_item(project.as_str()), text).reason(&reason))
 }

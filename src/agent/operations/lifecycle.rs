@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::Name;
-use flocker_gossip::map::MapView;
+use flocker_gossip::map::{Amendment, MapView};
 use flocker_gossip::model::ServiceSpec;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
@@ -17,6 +17,7 @@ use crate::agent::deploy::project::unit;
 use crate::agent::model::Decode as _;
 use crate::agent::state::lifecycle::{Phase, named, schedule};
 use crate::agent::state::operation_records::{Kind, Subject};
+use crate::agent::volume::pending_edits;
 use crate::api::{ApiError, ErrorCode, Progress, ServiceState};
 use crate::transfer::lifecycle::{self, Batch, Definitions, Lifecycle, MAX_REQUESTS, Verb};
 use crate::transfer::session::Definition;
@@ -64,8 +65,25 @@ pub(crate) async fn set_stopped(
     let all = definitions(cx, |_| true);
     for mut layer in lifecycle::layers(&all, services.to_vec(), verb) {
         layer.retain(|name| services.contains(name) && all.contains_key(name));
+        for name in &layer {
+            mark(cx, name, stopped).await?;
+        }
         apply(cx, &Batch { verb, services: layer }, progress).await?;
     }
+    Ok(())
+}
+
+/// No edit is queued for an absent master, where it would stop the service after the operation has given up.
+async fn mark(cx: &Context, name: &Name, stopped: bool) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let Some(old) = view.service_named(name).filter(|old| old.stopped != stopped) else {
+        return Ok(());
+    };
+    let amendment = Amendment::to(old, &ServiceSpec { stopped, ..old.spec.clone() });
+    pending_edits::amend_now(cx, old.volume_id(), amendment).await.map_err(|why| {
+        ApiError::new(ErrorCode::Fenced, format!("service {name} cannot be changed now: {why}"))
+    })?;
+    cx.until_map(|map| map.service(&old.spec.id).is_none_or(|new| new.stopped == stopped)).await;
     Ok(())
 }
 

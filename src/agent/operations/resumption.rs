@@ -18,6 +18,8 @@ use crate::task::SpawnBoxed as _;
 
 /// An operation is resumed when two checks in a row have found it interrupted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// A start that fails after so long is not repeated: it would keep out the deployment that repairs its service.
+const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     stop.run_until_cancelled(watch(&cx)).await.unwrap_or(Ok(()))
@@ -70,6 +72,7 @@ fn is_responsible(cx: &Context, stored: &Stored) -> bool {
 
 async fn resume(cx: &Arc<Context>, record: &Record) {
     let Some(operation) = operation::adopt(cx, record).await else { return };
+    let began = cx.now();
     let result = match operation.kind() {
         Kind::Deploy | Kind::Down | Kind::Rollback => {
             Box::pin(deployment::resume(cx, &operation)).await
@@ -81,7 +84,13 @@ async fn resume(cx: &Arc<Context>, record: &Record) {
         _ => Err(ApiError::internal("only its command can continue it")),
     };
     let title = record.title();
-    match operation.end_or_retry(result).await {
+    let has_hung = !record.kind.replaces_data() && cx.now().saturating_since(began) >= LONG_ATTEMPT;
+    let result = if has_hung {
+        operation.end_or_stand(result).await
+    } else {
+        operation.end_or_retry(result).await
+    };
+    match result {
         Ok(()) => {
             let text = match record.kind {
                 Kind::Deploy | Kind::Down => format!(

@@ -10,6 +10,8 @@ use crate::agent::state::annotations::BACKUP_UNSHOWN_KEY as COUNTER;
 use crate::agent::state::operation_records::own::OwnOperations;
 use crate::agent::wiring::testing::{DATABASE, TestCluster, name};
 use crate::api::{Operations as _, ServiceRequest, VolumeRequest};
+use crate::engine::fake::NEVER_READY;
+use crate::transfer::lifecycle::{Batch, Verb};
 
 fn project() -> Subject {
     Subject::Project(name("test"))
@@ -132,4 +134,20 @@ async fn a_start_through_a_node_that_has_missed_the_stop_takes_effect_or_fails()
     assert_eq!(set_stopped(&cluster, stale, false).await.unwrap_err().code, ErrorCode::Busy);
     let ((), started) = tokio::join!(cluster.heal(), set_stopped(&cluster, stale, false));
     assert_eq!(master.service("db").stopped, started.is_err());
+}
+
+#[tokio::test]
+async fn a_start_that_never_becomes_ready_is_resumed_once() {
+    let cluster = TestCluster::with_containers(1).await;
+    let cx = &cluster.nodes[0].cx;
+    cluster
+        .up(&format!("services: {{web: {{image: web, expose: [1], command: [{NEVER_READY}]}}}}"))
+        .await;
+    let start = begin(cx, project(), Kind::Start, "").await.unwrap();
+    start.set_parameters(&[Batch { verb: Verb::Start, services: vec![name("web")] }]).unwrap();
+    start.step("start web").await.unwrap();
+    drop(start);
+    sleep(Duration::from_secs(120)).await;
+    let record = operation_records::all(&cx.map_view()).remove(0).record;
+    assert_eq!((record.state, record.attempts_left), (State::Interrupted, 0));
 }

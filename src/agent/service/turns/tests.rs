@@ -4,6 +4,7 @@ use flocker_gossip::map::{Amendment, Edit};
 
 use super::*;
 use crate::agent::wiring::testing::{TestCluster, eventually};
+use crate::api::{Operations as _, ProblemKind, ServiceRequest};
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 
 const MEMBERS: [&str; 3] = ["db-1", "db-2", "db-3"];
@@ -49,6 +50,20 @@ async fn members_that_ask_at_once_get_the_turn_one_after_another() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     };
     join_all(MEMBERS.map(go)).await;
+}
+
+#[tokio::test]
+async fn status_names_an_update_that_waits_for_a_stopped_member() {
+    let cluster = deployed().await;
+    let node = &cluster.nodes[0];
+    let stop = ServiceRequest::Stop { service: node.service("db-3").name };
+    node.api.service(stop, tokio::sync::mpsc::channel(64).0).await.unwrap();
+    cluster.up(&file("v2")).await;
+    cluster.converge().await;
+    let problems = node.api.status_report().await.unwrap().problems;
+    let stalled =
+        problems.iter().find(|problem| problem.kind == ProblemKind::UpdateStalled).unwrap();
+    assert_eq!(stalled.entry.command.as_deref(), Some("flocker service start /db-3"));
 }
 
 /// The members `a`, `b` and so on, with these commands. Each depends on `a`.

@@ -13,6 +13,7 @@ use super::{Record, awaits_restore, own_policy, settings, volumes};
 use crate::agent::finding::{Finding, Kind, Plural};
 use crate::agent::state::annotations::BACKUP_UNSHOWN_KEY;
 use crate::agent::state::local_data;
+use crate::agent::state::operation_records::Subject;
 use crate::api::{BackupRepository, BackupStatus, Severity};
 
 /// Paths that every machine has its own of.
@@ -137,7 +138,17 @@ pub(crate) fn findings(view: &MapView, now: WallTime) -> Vec<Finding> {
             "volume {} is not restored yet: if 'flocker backup restore' has ended, repeat it",
             volume.name
         );
-        found.push(Finding::warning(Kind::RestoreIncomplete.of_volume(&volume.name), text));
+        // Only a project's restore marks a volume that is in use.
+        let command = match Subject::of_volume(view, &volume.name) {
+            Subject::Project(project) if view.service_with(&volume.id).is_some() => {
+                Some(format!("flocker backup restore -p {project} --replace"))
+            }
+            _ => None,
+        };
+        found.push(
+            Finding::warning(Kind::RestoreIncomplete.of_volume(&volume.name), text)
+                .command(command),
+        );
     }
     found
 }

@@ -63,8 +63,9 @@ impl Pass<'_> {
         self.remove(&twins).await?;
         let services = self.services();
         if is_first {
-            self.write_secrets(&services).await?;
+            // A new secret begins an update, which the new policy must judge.
             self.write_policies()?;
+            self.write_secrets(&services).await?;
         }
         let created = self.amend_volumes().await;
         self.write_services(created, &services).await?;

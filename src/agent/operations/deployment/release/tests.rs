@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use super::super::project_rollback;
+use super::super::{project_rollback, replacement};
 use super::*;
 use crate::agent::state::annotations::{RELEASE, RELEASE_PART};
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
@@ -405,6 +405,9 @@ async fn a_release_that_cannot_be_applied_fails_and_does_not_block_the_next() {
     let directory = Some("x".repeat(40_000));
     let failed = node.api.release_project(request(&file("2", &["web"])), directory).await;
     assert_eq!(failed.unwrap_err().code, ErrorCode::Internal);
+    tokio::time::sleep(Duration::from_secs(31)).await;
+    let problems = node.api.status_report().await.unwrap().problems;
+    assert!(problems.iter().any(|problem| problem.kind == ProblemKind::ReleaseIncomplete));
     deploy(node, "3", &["web"]).await;
     until_versions(node, "web=3").await;
 }
@@ -423,4 +426,25 @@ async fn the_rerun_of_an_unchanged_job_is_part_of_the_release() {
     let target = Target::read(&node.cx.map_view(), &name("test")).unwrap();
     assert_eq!(target.body.definitions.services[&name("job")].spec.restarts, 1);
     assert_eq!(node.service("job").restarts, 1);
+}
+
+#[tokio::test]
+async fn a_failed_stop_for_a_restore_queues_no_edit() {
+    let cluster = start(3, &["db"]).await;
+    let [_, other, _] = roles(&cluster);
+    cluster.isolate(other).await;
+    let cx = &cluster.nodes[other].cx;
+    replacement::stop(cx, &name("test"), &mpsc::channel(1).0).await.unwrap_err();
+    assert_eq!(cx.map_view().pending().count(), 0);
+}
+
+#[tokio::test]
+async fn a_half_restored_project_keeps_its_command_after_a_deployment() {
+    let cluster = start(1, &["db"]).await;
+    let node = &cluster.nodes[0];
+    let mark = crate::agent::state::backups::begin_restore(node.volume("data").id);
+    node.cx.map.edit_annotated(&[], &[mark]).unwrap();
+    deploy(node, "2", &["db"]).await;
+    let command = problem(node, ProblemKind::RestoreIncomplete).await.unwrap().entry.command;
+    assert_eq!(command.as_deref(), Some("flocker backup restore -p test --replace"));
 }
