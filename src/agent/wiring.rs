@@ -66,7 +66,6 @@ pub(crate) async fn build_context(
     let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
     let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
-    let endpoints = vec![plane.endpoint.clone(), endpoint.clone()];
     let data_peers = Peers::new(endpoint.clone(), plane.book.data());
     let dialer = DataDialer::new(data_peers.clone(), plane);
     let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
@@ -84,7 +83,7 @@ pub(crate) async fn build_context(
         storage: storage.kind.clone(),
         cluster: state_dir.identity.cluster(),
         host: address::service_address(options.bind),
-        certificate: Arc::new(Certificate::of(state_dir, options, endpoints, Arc::clone(&clock))),
+        certificate: certificate(options, state_dir, [&plane.endpoint, &endpoint], &clock),
         network: state::network::NetworkState::new(state_dir, plane.map.clone()),
         started: clock.boot(),
         clock,
@@ -131,6 +130,16 @@ pub(crate) async fn build_context(
         random: Mutex::new(random),
     };
     Ok((Sessions::install(cx), guard, (endpoint, data_peers)))
+}
+
+fn certificate(
+    options: &UpOptions,
+    state_dir: &StateDir,
+    endpoints: [&Endpoint; 2],
+    clock: &Arc<dyn Clock>,
+) -> Arc<Certificate> {
+    let endpoints = endpoints.into_iter().cloned().collect();
+    Arc::new(Certificate::of(state_dir, options, endpoints, Arc::clone(clock)))
 }
 
 fn replicator(

@@ -302,7 +302,7 @@ pub(crate) async fn set_back(
 async fn replicate(cx: &Context, volume: VolumeId) {
     match lookup::remote_master(cx, volume) {
         Some(master) => {
-            drop(call_peer(cx, master, &Request::Replicate(volume), REPLICATE_TIMEOUT).await)
+            drop(call_peer(cx, master, &Request::Replicate(volume), REPLICATE_TIMEOUT).await);
         }
         None => progress::replicate(cx, volume).await,
     }

@@ -21,7 +21,7 @@ use crate::api::{ApiError, ErrorCode};
 use crate::manifest::route;
 
 /// It leaves room for the stamps of a record's fields.
-const MAX_RECORD_BYTES: usize = MAX_EDITED - 2048;
+const MAX_RECORD_BYTES: usize = MAX_EDITED - 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Definitions {

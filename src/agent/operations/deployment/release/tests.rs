@@ -236,7 +236,7 @@ async fn a_large_release_counts_only_when_it_is_whole() {
     let large = "x".repeat(6000);
     assert_eq!(deploy(node, &large, &all).await.release, Some(2));
     assert_eq!(deploy(node, &large, &all).await.release, Some(2), "nothing has changed");
-    let refused = node.api.deploy_project(request(&file(&"x".repeat(31_000), &all))).await;
+    let refused = node.api.deploy_project(request(&file(&"x".repeat(33_000), &all))).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::BadManifest);
     assert_eq!(releases::running(&node.cx.map_view(), &name("test")), Some(2));
 
