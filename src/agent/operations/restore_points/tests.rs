@@ -93,7 +93,7 @@ async fn no_row_lacks_its_file_although_two_nodes_take_points_at_once() {
     };
     tokio::select! {
         () = application => unreachable!(),
-        _ = join_all(cluster.nodes[1..].iter().map(|node| points(node))) => {}
+        _ = join_all(cluster.nodes[1..].iter().map(points)) => {}
     }
     cluster.converge().await;
     assert_eq!(entries(&cluster.nodes[0].cx, &name("test")).await.len(), 8);

@@ -211,14 +211,14 @@ impl Case {
         let versions = self.versions();
         match self.kind {
             Kind::Down => {
-                assert!(versions.is_empty() && view.volume_named(&name("db-data")).is_none())
+                assert!(versions.is_empty() && view.volume_named(&name("db-data")).is_none());
             }
             Kind::Deploy | Kind::TakeOver => assert_eq!(versions, ["new"; 2]),
             _ => assert_eq!(versions, ["old"; 2]),
         }
         match self.kind {
             Kind::Rollback | Kind::Restore => {
-                assert_eq!(self.world.read("db-data", "migrated").await, None)
+                assert_eq!(self.world.read("db-data", "migrated").await, None);
             }
             Kind::TakeOver => assert!(self.world.read("db-data", "last").await.is_some()),
             Kind::RestorePoint => {
