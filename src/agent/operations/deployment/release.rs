@@ -34,7 +34,7 @@ pub(super) struct Draft {
     cause: Cause,
     pub(super) present: Definitions,
     pub(super) wanted: Definitions,
-    /// The services that it defines anew, which dismisses their failed updates.
+    /// The services that it redefines, which dismisses their failed updates.
     pub(super) redefined: BTreeSet<Name>,
     /// As [`Body::has_new_data`].
     pub(super) has_new_data: bool,
