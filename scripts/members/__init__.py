@@ -1,0 +1,1 @@
+"""Modules and database clients that the checks of database clusters share."""
