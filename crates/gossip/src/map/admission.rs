@@ -7,8 +7,9 @@ use super::key::{Kind, RecordKey};
 use super::record::{Intent, Placed, Record};
 use super::stamp::Stamp;
 
-/// How far one write may raise a record's life.
-pub const MAX_LIFE_JUMP: u32 = 1 << 10;
+/// How far one write may raise a record's life. A node that joins receives all lives in one step, so this
+/// allows for a record that is deleted and created every minute for 15 years.
+pub const MAX_LIFE_JUMP: u32 = 1 << 24;
 
 /// Why a peer's record is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,5 +113,18 @@ const fn intent_of(record: &Record) -> Option<&Intent> {
     match record {
         Record::Intent(intent) => Some(intent),
         Record::Placed(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::record::IntentState;
+    use super::*;
+
+    #[test]
+    fn a_new_node_accepts_an_often_recreated_record_but_not_the_last_life() {
+        let intent = |life| Intent { life, state: IntentState::Live([].into()) };
+        assert_eq!(admit_life(None, &intent(2 * 60 * 24 * 365 * 15)), Ok(()));
+        assert!(admit_life(None, &intent(u32::MAX - 1)).is_err());
     }
 }
