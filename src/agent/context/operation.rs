@@ -25,6 +25,8 @@ use crate::api::{ApiError, ErrorCode};
 
 /// How long a command waits for short operations.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long it waits for one that it [preempts](Record::preempts).
+const PREEMPT_DELAY: Duration = Duration::from_secs(10);
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// These leave room for the rest of a record.
@@ -112,6 +114,7 @@ pub(crate) async fn adopt(cx: &Arc<Context>, old: &Record) -> Option<Operation> 
         id: operation.record().id,
         state: State::Running,
         attempts_left: stored.record.attempts_left - 1,
+        is_waiting: false,
         ..stored.record.clone()
     };
     operation.store(record, vec![stored.overrule(Verdict::Superseded)]).await.ok()?;
@@ -160,6 +163,19 @@ impl Operation {
         record.parameters.clone_from(&locked(&self.parameters));
         let verdicts = if is_first { verdicts(&self.cx, &record) } else { Vec::new() };
         Box::pin(self.store(record, verdicts)).await
+    }
+
+    /// Runs the operation's last work, which starts services and waits for them. Another operation can
+    /// [preempt](Record::preempts) it: the work is then dropped, and `None` is returned.
+    pub(crate) async fn unless_preempted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.claim.with(|record| record.is_waiting = true);
+        let mut map = self.cx.map.watch();
+        let superseded = async { while !self.is_superseded() && map.changed().await.is_ok() {} };
+        tokio::select! {
+            biased;
+            () = superseded => None,
+            outcome = work => Some(outcome),
+        }
     }
 
     /// Removes the record, unless the work has failed because this agent is stopping.
@@ -239,6 +255,7 @@ fn new_record(cx: &Context, subject: Subject, kind: Kind) -> Record {
         parameters: Value::Null,
         attempts_left: MAX_ATTEMPTS,
         error: None,
+        is_waiting: false,
     }
 }
 
@@ -255,14 +272,28 @@ async fn acquire(cx: &Context, record: Record) -> Result<(Claim, Vec<StoreId>), 
             return Ok((claim, peers));
         }
         kept = rivals.iter().all(|(_, rival)| record.precedes(rival)).then_some(claim);
-        tokio::time::sleep(pause(cx, &rivals, cx.now().saturating_since(began))?).await;
+        let waited = cx.now().saturating_since(began);
+        let pause = pause(cx, &rivals, waited)?;
+        if waited >= PREEMPT_DELAY {
+            preempt(cx, &record, &rivals)?;
+        }
+        tokio::time::sleep(pause).await;
     }
+}
+
+/// Tells the rivals that only wait to end. They exclude this operation until they have.
+fn preempt(cx: &Context, record: &Record, rivals: &[(StoreId, Record)]) -> Result<(), ApiError> {
+    let mut all = operation_records::all(&cx.map_view());
+    all.retain(|stored| {
+        rivals.iter().any(|(_, rival)| rival.id == stored.record.id && record.preempts(rival))
+    });
+    save_with(cx, all.iter().map(|stored| stored.overrule(Verdict::Superseded)).collect())
 }
 
 /// The conflicting operations with their drivers, and the peers that have answered.
 async fn find_rivals(cx: &Context, record: &Record) -> (Vec<(StoreId, Record)>, Vec<StoreId>) {
     let own = cx.operations.claims();
-    let is_taken_here = own.iter().any(|claim| claim.conflicts_with(record));
+    let is_taken_here = own.iter().any(|claim| record.is_excluded_by(claim));
     let asked = if is_taken_here { Vec::new() } else { barrier::reachable(cx) };
     let mut claims = barrier::exchange(cx, asked).await;
     let peers = claims.keys().copied().collect();
@@ -276,7 +307,7 @@ async fn find_rivals(cx: &Context, record: &Record) -> (Vec<(StoreId, Record)>, 
     for (node, claims) in claims {
         rivals.extend(claims.into_iter().map(|claim| (node, claim)));
     }
-    rivals.retain(|(_, rival)| rival.conflicts_with(record));
+    rivals.retain(|(_, rival)| record.is_excluded_by(rival));
     (rivals, peers)
 }
 
@@ -288,7 +319,8 @@ fn pause(
 ) -> Result<Duration, ApiError> {
     let running = || rivals.iter().filter(|(_, rival)| rival.state == State::Running);
     let overdue = running().chain(rivals).next().filter(|_| waited >= WAIT_TIMEOUT);
-    let Some((node, rival)) = running().find(|(_, rival)| !rival.kind.is_short()).or(overdue)
+    let Some((node, rival)) =
+        running().find(|(_, rival)| !rival.kind.is_short() && !rival.is_waiting).or(overdue)
     else {
         let pause = (waited / 4).clamp(MIN_PAUSE, MAX_PAUSE);
         return Ok(locked(&cx.random).random_range(pause / 2..pause));
@@ -301,7 +333,7 @@ fn pause(
 /// The changes that overrule the interrupted operations which this one affects.
 fn verdicts(cx: &Context, record: &Record) -> Vec<Annotation> {
     let all = operation_records::all(&cx.map_view());
-    // A conflicting one does not run, even if its restarted driver has yet to record that.
+    // A conflicting one only waits, or does not run although its restarted driver has yet to record that.
     all.iter()
         .filter(|stored| record.conflicts_with(&stored.record) || !is_running(cx, stored))
         .filter_map(|stored| Some(stored.overrule(record.verdict_on(&stored.record)?)))

@@ -131,8 +131,26 @@ fn plan(cx: &Context, request: &Lifecycle) -> Result<Vec<Batch>, ApiError> {
     Ok(lifecycle::plan(*verb, &all, &chosen, !services.is_empty()))
 }
 
-/// Each batch is a step, which records the batches that are left.
 async fn execute(
+    cx: &Arc<Context>,
+    operation: &Operation,
+    batches: &[Batch],
+    limit: Duration,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let work = Box::pin(apply_all(cx, operation, batches, limit, progress));
+    if operation.kind() == Kind::Stop {
+        return work.await;
+    }
+    operation.unless_preempted(work).await.unwrap_or_else(|| {
+        let text =
+            format!("the wait to {} has given way to a later command", operation.current_step());
+        Err(ApiError::internal(text).hint("the remaining services are unchanged: see 'flocker ps'"))
+    })
+}
+
+/// Each batch is a step, which records the batches that are left.
+async fn apply_all(
     cx: &Arc<Context>,
     operation: &Operation,
     batches: &[Batch],

@@ -18,7 +18,7 @@ use crate::task::SpawnBoxed as _;
 
 /// An operation is resumed when two checks in a row have found it interrupted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// A start that fails after so long is not repeated: it would keep out the deployment that repairs its service.
+/// A start that fails after so long is not repeated, because its service needs a repair.
 const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {

@@ -179,6 +179,9 @@ pub(crate) struct Record {
     pub(crate) attempts_left: u32,
     /// Why the last attempt failed.
     pub(crate) error: Option<String>,
+    /// Whether it only starts services and waits for them, which may never end.
+    #[serde(default)]
+    pub(crate) is_waiting: bool,
 }
 
 impl Record {
@@ -191,6 +194,16 @@ impl Record {
         self.id != other.id
             && self.kind.conflicts_with(other.kind)
             && self.subject.overlaps(&other.subject)
+    }
+
+    /// Whether this operation must wait for a running one, or end it.
+    pub(crate) fn is_excluded_by(&self, other: &Self) -> bool {
+        self.conflicts_with(other) && !(other.is_waiting && self.kind == Kind::Edit)
+    }
+
+    /// Whether this operation ends a conflicting one. It may be the repair of what that waits for.
+    pub(crate) fn preempts(&self, other: &Self) -> bool {
+        other.is_waiting && (self.kind.writes_definitions() || self.kind == Kind::Stop)
     }
 
     /// Whether this claim stays while the other, which was made at the same time, is withdrawn.

@@ -151,3 +151,32 @@ async fn a_start_that_never_becomes_ready_is_resumed_once() {
     let record = operation_records::all(&cx.map_view()).remove(0).record;
     assert_eq!((record.state, record.attempts_left), (State::Interrupted, 0));
 }
+
+#[tokio::test]
+async fn an_operation_that_only_waits_gives_way_to_a_repair_and_lets_edits_pass() {
+    let cluster = TestCluster::without_controllers(2).await;
+    let [first, second] = [0, 1].map(|index| &cluster.nodes[index].cx);
+    for (waiting, later, cx) in [
+        (Kind::Start, Kind::Deploy, second),
+        (Kind::Restart, Kind::Stop, first),
+        (Kind::Restore, Kind::Down, second),
+        (Kind::Rollback, Kind::Rollback, first),
+    ] {
+        let operation = begin(first, project(), waiting, "").await.unwrap();
+        operation.step("start").await.unwrap();
+        let has_ended = Cell::new(false);
+        let waiting = async {
+            assert_eq!(operation.unless_preempted(std::future::pending::<()>()).await, None);
+            has_ended.set(true);
+            operation.end(Ok(())).await.unwrap();
+        };
+        let repairing = async {
+            admit(cx, &project()).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+            assert!(!has_ended.get());
+            let _repair = begin(cx, project(), later, "").await.unwrap();
+            assert!(has_ended.get());
+        };
+        tokio::join!(waiting, repairing);
+    }
+}

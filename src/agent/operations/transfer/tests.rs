@@ -63,6 +63,29 @@ async fn request<T: DeserializeOwned>(
     seen
 }
 
+#[tokio::test]
+async fn a_restart_of_a_service_that_is_never_ready_gives_way_to_its_repair() {
+    let cluster = TestCluster::with_containers(1).await;
+    let file =
+        |command| format!("services: {{web: {{image: web, expose: [1], command: [{command}]}}}}");
+    cluster.up(&file(crate::engine::fake::NEVER_READY)).await;
+    let restart = Request::Lifecycle(Lifecycle {
+        project: name("test"),
+        verb: crate::transfer::lifecycle::Verb::Restart,
+        services: Vec::new(),
+        timeout_ms: None,
+    });
+    let repair = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.up(&file("serve")).await;
+    };
+    let (seen, ()) =
+        tokio::join!(request::<Value>(&cluster, restart, Grant::default(), ""), repair);
+    assert!(seen.outcome.unwrap_err().message.contains("given way"));
+    cluster.settle().await;
+    assert!(cluster.nodes[0].api.status_report().await.unwrap().operation_records.is_empty());
+}
+
 /// A file of a volume, on its master.
 async fn read(cluster: &TestCluster, volume: &str, file: &str) -> Option<String> {
     let id = cluster.nodes[0].volume(volume).id;
