@@ -275,8 +275,7 @@ async fn submit(
     let is_takeover = found.is_found || !local.is_empty();
     let directory = directory.to_string_lossy().into_owned();
     let reply = if is_takeover {
-        let reply = Box::pin(takeover::deploy(context, options, request, directory, local)).await?;
-        ReleaseReply::new(reply, None)
+        Box::pin(takeover::deploy(context, options, request, directory, local)).await?
     } else {
         send(context, &request, directory).await?
     };

@@ -27,9 +27,10 @@ use crate::agent::deploy::project::unit;
 use crate::agent::operations::deployment::projects::{self, Origin};
 use crate::agent::snapshot::endpoint::REPLICATE_TIMEOUT;
 use crate::agent::state::operation_records::{Kind, Subject};
+use crate::agent::state::releases;
 use crate::api::{
     ApiError, ChangeKind, ChangedRecord, ErrorCode, ProjectOutcome, ProjectReply, ProjectRequest,
-    StepState,
+    ReleaseReply, StepState,
 };
 use crate::transfer::compose::{Stopped, normalized};
 use crate::transfer::messages::{Command, Import, MachineCommand, TakeoverOptions, VolumeCommand};
@@ -70,7 +71,7 @@ impl Coordinator {
         options: &TakeoverOptions,
         local: &BTreeSet<Name>,
         ready_within: Duration,
-    ) -> Result<ProjectReply, ApiError> {
+    ) -> Result<ReleaseReply, ApiError> {
         let name = request.project.name.clone();
         let mut operation = None;
         if !request.plan {
@@ -94,7 +95,7 @@ impl Coordinator {
             let mut reply =
                 Box::pin(projects::deploy(&self.cx, prepared.request.clone(), origin)).await?.reply;
             reply.notes.extend(prepared.notes);
-            return Ok(reply);
+            return Ok(ReleaseReply::new(reply, None));
         };
         for note in &prepared.notes {
             self.user.note(note.clone()).await;
@@ -115,7 +116,8 @@ impl Coordinator {
                 Err(Box::pin(self.undo(&operation, error, &name, machine.as_ref(), progress)).await)
             }
         };
-        operation.end(result).await
+        let release = releases::requested(&self.cx.map_view(), &name).map(|id| id.number);
+        Ok(ReleaseReply::new(operation.end(result).await?, release))
     }
 
     async fn switch(

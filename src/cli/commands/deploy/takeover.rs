@@ -7,7 +7,7 @@ use flocker_base::Name;
 use flocker_base::clock::millis;
 
 use super::WAITING;
-use crate::api::{ApiError, ErrorCode, ProjectReply, ProjectRequest};
+use crate::api::{ApiError, ErrorCode, ProjectRequest, ReleaseReply};
 use crate::cli::args::services::Deploy;
 use crate::cli::commands::{Context, transfers};
 use crate::cli::output::Ended;
@@ -52,7 +52,7 @@ pub(super) async fn deploy(
     request: ProjectRequest,
     directory: String,
     local: BTreeSet<Name>,
-) -> Result<ProjectReply, ApiError> {
+) -> Result<ReleaseReply, ApiError> {
     let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
     let grant = Grant::for_project(&options.in_docker(&request.project));
     let ready_within_ms = millis(context.timeout().unwrap_or(WAITING));

@@ -65,8 +65,12 @@ struct World {
 
 impl World {
     async fn new(size: u8) -> Self {
-        let mut cluster = TestCluster::with_containers(size).await;
-        let dockers: Vec<Arc<Mutex<Docker>>> = (0..size).map(|_| Arc::default()).collect();
+        Self::on(TestCluster::with_containers(size).await)
+    }
+
+    fn on(mut cluster: TestCluster) -> Self {
+        let dockers: Vec<Arc<Mutex<Docker>>> =
+            cluster.nodes.iter().map(|_| Arc::default()).collect();
         for (node, docker) in dockers.iter().cloned().enumerate() {
             cluster.override_docker(node, move |head| {
                 Some((200, &*locked(&docker).answer(node, head)?.to_string().leak()))
@@ -165,8 +169,13 @@ impl World {
                     local,
                     ready_within_ms,
                 };
-                let seen = request(&self.cluster, take_over, second, interrupt_at).await;
-                Seen { text: text + &seen.text, ..seen }
+                let seen: Seen<crate::api::ReleaseReply> =
+                    request(&self.cluster, take_over, second, interrupt_at).await;
+                let outcome = seen.outcome.map(|done| {
+                    assert_eq!(done.release.is_none(), is_plan, "--wait needs the release");
+                    done.reply
+                });
+                Seen { text: text + &seen.text, outcome }
             }
             Ok(_) => {
                 Seen { outcome: self.cluster.nodes[0].api.deploy_project(deployment).await, text }

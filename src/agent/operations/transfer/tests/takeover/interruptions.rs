@@ -9,6 +9,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::*;
 use crate::agent::state::operation_records::{self, Kind};
+use crate::agent::state::restore_points;
+use crate::agent::wiring::testing::DUAL_STORAGE;
 use crate::api::ProblemKind;
 use crate::restic::Key;
 use crate::transfer::backup::{BackupRequest, Enable, Restore, Selection};
@@ -74,6 +76,58 @@ async fn interrupt_each_step(kind: Kind) {
     }
 }
 
+/// It records no steps, and the volume's master drives it. So that dies when it has stopped the service, or has
+/// copied the files, and the client is gone by then.
+#[tokio::test]
+async fn a_storage_change_is_finished_by_its_master_or_the_next() {
+    for dies_after in [None, Some("stop"), Some("copy")] {
+        println!("the master dies after {dies_after:?}");
+        let case = Case::prepare(Kind::StorageChange).boxed_local().await;
+        let cluster = &case.world.cluster;
+        let master = &cluster.nodes[1];
+        let volume = master.volume("db-data").id;
+        cluster.touch("db", "/data", "table");
+        crate::agent::service::progress::replicate(&master.cx, volume).await;
+        let mut exits = master.cx.engine.exits();
+        let fault = async {
+            let Some(step) = dies_after else { return };
+            while exits.recv().await.unwrap().volume != volume {}
+            if step == "copy" {
+                eventually("it is copied", async || master.cx.backend.outside_pool(volume)).await;
+            }
+            cluster.isolate(1).await;
+            let next =
+                async || cluster.nodes[0].cx.serves(volume).or(cluster.nodes[2].cx.serves(volume));
+            eventually("it fails over", next).await;
+            cluster.heal().await;
+        };
+        tokio::join!(case.run(Kind::Deploy, Some("release")).boxed_local(), fault);
+        case.until_finished().await;
+        assert!(cluster.master_of(volume).await.cx.backend.outside_pool(volume).is_some());
+        assert_eq!(cluster.files("db", "/data"), ["table"]);
+    }
+}
+
+/// The cases above call the agent directly. Here the API's server must outlast the connection too.
+#[tokio::test]
+async fn a_restore_point_outlives_the_connection_to_its_client() {
+    let case = Case::prepare(Kind::RestorePoint).boxed_local().await;
+    let cluster = &case.world.cluster;
+    let client = async {
+        let stream = cluster.nodes[0].client().transfer().await.unwrap();
+        let mut tasks = JoinSet::new();
+        let (link, _signals) = Link::over(stream, "the agent", &mut tasks);
+        let create = PointRequest::Create { project: name(PROJECT), name: None };
+        link.signaller().send(Signal::Request(Box::new(Request::RestorePoint(create)))).await;
+        pending::<()>().await;
+    };
+    case.client(Some("snapshot"), client.boxed_local()).await;
+    let points = || restore_points::all(&cluster.nodes[0].cx.map_view(), &name(PROJECT));
+    assert_eq!(points(), []);
+    assert!(eventually("it is taken", async || points().pop()).await.is_consistent());
+    case.until_finished().await;
+}
+
 fn file(version: &str) -> String {
     let common = "image: db, deploy: {update_config: {monitor: 1s}}";
     format!(
@@ -97,7 +151,8 @@ struct Case {
 
 impl Case {
     async fn prepare(kind: Kind) -> Self {
-        let mut world = World::new(3).await;
+        let region = if kind == Kind::StorageChange { DUAL_STORAGE } else { "test" };
+        let mut world = World::on(TestCluster::in_regions(&[region; 3]).await);
         world.cluster.stop_task("backups");
         if kind == Kind::TakeOver {
             world.run_compose(1);
@@ -213,7 +268,7 @@ impl Case {
             Kind::Down => {
                 assert!(versions.is_empty() && view.volume_named(&name("db-data")).is_none());
             }
-            Kind::Deploy | Kind::TakeOver => assert_eq!(versions, ["new"; 2]),
+            Kind::Deploy | Kind::TakeOver | Kind::StorageChange => assert_eq!(versions, ["new"; 2]),
             _ => assert_eq!(versions, ["old"; 2]),
         }
         match self.kind {
@@ -222,10 +277,7 @@ impl Case {
             }
             Kind::TakeOver => assert!(self.world.read("db-data", "last").await.is_some()),
             Kind::RestorePoint => {
-                assert_eq!(
-                    crate::agent::state::restore_points::all(&view, &name(PROJECT)).len(),
-                    1
-                );
+                assert_eq!(restore_points::all(&view, &name(PROJECT)).len(), 1);
             }
             Kind::Restart => {
                 for service in ["db", "web"] {
@@ -305,7 +357,11 @@ impl Case {
     }
 
     fn new_release(&self) -> ProjectRequest {
-        write(&self.world.path("My_Shop/compose.yaml"), &file("new"));
+        let mut file = file("new");
+        if self.kind == Kind::StorageChange {
+            file = file.replace("{db_data: }", "{db_data: {x-flocker: {storage: dir}}}");
+        }
+        write(&self.world.path("My_Shop/compose.yaml"), &file);
         let loaded =
             loader::load(&Options { directory: self.world.path("My_Shop"), ..Options::default() });
         let Ok((Loaded::Project(project, _), _)) = loaded else { panic!("{loaded:?}") };
