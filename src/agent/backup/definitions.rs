@@ -26,7 +26,7 @@ use crate::agent::service::{bundles, images};
 use crate::agent::state::annotations::{NETWORK_RANGE, NOTIFY_RECEIVER, SCHEDULE};
 use crate::agent::state::backups::{self, Record, Settings};
 use crate::agent::state::notifications::sealing_name;
-use crate::agent::state::{isolation, lifecycle, projects};
+use crate::agent::state::{isolation, lifecycle, projects, releases};
 use crate::api::ApiError;
 use crate::manifest::SecretValue;
 use crate::restic::{Call, Restic, ResticError};
@@ -46,11 +46,15 @@ pub(crate) fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions 
         }
         all.projects.push(SavedProject { spec: project.spec.clone(), history });
     }
+    let held =
+        BTreeSet::from_iter(view.projects().flat_map(|own| releases::held(&view, &own.name)));
     for service in view.services() {
         let progress = view.progress(&service.id).map(|listed| &listed.spec);
         let rules = progress.and_then(|progress| progress.rules.clone()).unwrap_or_default();
         let updates = progress.and_then(|progress| progress.policy);
         let mut spec = service.spec.clone();
+        // A restore or rollback has stopped these, and not an operator.
+        spec.stopped &= !held.contains(&spec.name);
         isolation::settle(&view, &mut spec);
         let runs = lifecycle::progress(&view, spec.id);
         if is_job(&spec)

@@ -11,6 +11,7 @@ pub(crate) mod bundles;
 pub(crate) mod converge;
 pub(crate) mod history;
 pub(crate) mod image_pins;
+pub(crate) mod late_members;
 pub(crate) mod project_clones;
 pub(crate) mod project_files;
 pub(crate) mod project_images;
@@ -184,7 +185,7 @@ pub(crate) async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String,
 fn shrunk(member: &Name, volume: Option<&Name>) -> String {
     match volume {
         Some(volume) => format!(
-            "{member} was removed; its volume {volume} is kept and is reused if the set grows. \
+            "{member} leaves its set; its volume {volume} is kept and is reused if the set grows. \
              To delete it: flocker volume rm {volume}"
         ),
         None => format!("{member} was removed"),

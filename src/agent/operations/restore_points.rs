@@ -11,6 +11,7 @@ use flocker_replicate::Guid;
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
+mod replication;
 #[cfg(test)]
 mod tests;
 
@@ -18,11 +19,9 @@ use super::deployment::release;
 use super::volumes::rollback_members;
 use crate::agent::catalog::{browse, inventory, selector};
 use crate::agent::context::operation::{self, Operation};
-use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::{Context, lookup};
 use crate::agent::restore_point;
-use crate::agent::rpc::Request;
-use crate::agent::service::{gate, progress};
+use crate::agent::service::gate;
 use crate::agent::snapshot::naming;
 use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::state::restore_points::{self, Cause, RestorePoint};
@@ -32,7 +31,7 @@ use crate::transfer::restore_points::{PointEntry, PointRequest};
 
 /// The most named points of one project.
 const MAX_NAMED: usize = 100;
-const REPLICATE_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLICATE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) async fn run(cx: &Arc<Context>, request: PointRequest) -> Result<PointEntry, ApiError> {
     let (PointRequest::Create { project, .. } | PointRequest::Remove { project, .. }) = &request;
@@ -284,28 +283,24 @@ pub(crate) async fn set_back(
     cx: &Arc<Context>,
     project: &Name,
     point: &RestorePoint,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, ApiError> {
     check(cx, project, point).await?;
     let mut done = Vec::new();
+    let mut masters = Vec::new();
     let targets = targets(&cx.map_view(), project, point)?;
     for target in targets {
+        masters.push((target.id, lookup::master(cx, target.id)?));
         let changed = target.roll_back(cx, false).await?;
         done.push(changed.text);
-        done.extend(changed.warnings);
+        warnings.extend(changed.warnings);
     }
-    // Otherwise a failover could bring one volume's newer data back.
-    let volumes = restore_points::volumes_of(&cx.map_view(), project);
-    join_all(volumes.into_iter().map(|volume| replicate(cx, volume))).await;
+    let confirm =
+        |(volume, master)| Box::pin(replication::confirm(cx, volume, master, REPLICATE_TIMEOUT));
+    for confirmed in join_all(masters.into_iter().map(confirm)).await {
+        warnings.extend(confirmed?);
+    }
     Ok(done)
-}
-
-async fn replicate(cx: &Context, volume: VolumeId) {
-    match lookup::remote_master(cx, volume) {
-        Some(master) => {
-            drop(call_peer(cx, master, &Request::Replicate(volume), REPLICATE_TIMEOUT).await);
-        }
-        None => progress::replicate(cx, volume).await,
-    }
 }
 
 /// The members of databases that must start after their siblings.

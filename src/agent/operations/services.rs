@@ -10,10 +10,10 @@ use flocker_gossip::model::{RouteKey, ServiceSpec};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::deployment::existing;
 use super::deployment::rules::{self, Rules};
 use super::deployment::spec_diff::{Line, changes, of_links, of_route, of_service, of_volume};
 use super::deployment::waiting::Awaited;
+use super::deployment::{existing, replacement};
 use super::{reruns, rollout, secrets, stats};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
@@ -200,6 +200,7 @@ pub(super) async fn ensure_stopped(
     if wanted.stopped != stopped {
         wanted.stopped = stopped;
         amend(cx, &wanted).await?;
+        replacement::unhold(cx, name).await?;
     }
     let within = SETTLE_TIMEOUT + if stopped { wanted.stop_grace } else { Duration::ZERO };
     rollout::wait(cx, &[wanted], within, progress).await
@@ -358,8 +359,12 @@ pub(super) fn plan_records(
     let existing = existing(cx);
     let placer = rules::placer(cx, deployment, rules)?;
     let now = cx.clock.wall();
-    let mut plan = deploy::plan_with(deployment, &existing, placer, now, || cx.random10())?;
     let view = cx.map_view();
+    let mut deployment = deployment.clone();
+    let older = view.nodes().find(|node| !node.removed && lacks(cx, node.store, Capability::Pairs));
+    let dropped = older.map(|node| deploy::project::drop_roles(&mut deployment, &node.name));
+    let mut plan = deploy::plan_with(&deployment, &existing, placer, now, || cx.random10())?;
+    plan.shortfalls.extend(dropped.unwrap_or_default());
     let mut nodes = view.nodes().filter(|node| !node.removed);
     if let Some(old) = nodes.find(|node| lacks(cx, node.store, Capability::Policies)) {
         plan.drop_baselines(&existing, &old.name);

@@ -15,7 +15,7 @@ pub(crate) mod definitions;
 pub(crate) mod passes;
 pub(crate) mod target;
 
-use super::annotations::{RELEASE, RELEASE_PART};
+use super::annotations::{RELEASE, RELEASE_HELD, RELEASE_PART};
 use super::restore_points;
 use crate::agent::node::removed::is_removed;
 use crate::api::{ApiError, ErrorCode};
@@ -269,6 +269,11 @@ pub(crate) fn requested(view: &MapView, project: &Name) -> Option<ReleaseId> {
 
 pub(crate) fn is_applied(view: &MapView, project: &Name) -> bool {
     passes::unfinished(view, project).is_none()
+}
+
+/// The services that a rollback or restore has stopped, and has yet to start.
+pub(crate) fn held(view: &MapView, project: &Name) -> BTreeSet<Name> {
+    RELEASE_HELD.readable(view, project).unwrap_or_default()
 }
 
 /// The restore point that a rollback with data returns to by default.

@@ -16,12 +16,13 @@ use crate::agent::context::barrier::catch_up;
 use crate::agent::context::error::of_map;
 use crate::agent::context::{Context, operation};
 use crate::agent::node::removed::is_removed;
+use crate::agent::service::resizing;
 use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::state::releases;
 use crate::agent::state::releases::passes::{self, Work};
 use crate::agent::state::releases::target::Target;
 use crate::agent::volume::pending_edits::master_of;
-use crate::api::ApiError;
+use crate::api::{ApiError, ErrorCode};
 
 /// How long a command waits for a live master that is still taking its volume over.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,7 +51,10 @@ pub(crate) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::
             sleep(pause * u32::try_from(rank + 1).unwrap_or(1)).await;
             for project in due {
                 let work = passes::unfinished(&cx.map_view(), &project);
-                if work.is_some_and(|work| may_advance(&cx, &work)) {
+                if let Some(work) = work
+                    && may_advance(&cx, &work)
+                    && !only_members_wait(&cx, &work).await
+                {
                     pause = MAX_PAUSE.min(pause * 2);
                     if let Err(error) = finish(&cx, &project).await {
                         tracing::debug!(%project, %error, "the release is not applied yet");
@@ -79,6 +83,17 @@ fn may_advance(cx: &Context, work: &Work) -> bool {
         .is_none_or(|left| left.volumes.is_empty() || left.volumes.iter().any(answers))
 }
 
+/// Whether all that is left is to remove members that are still needed.
+async fn only_members_wait(cx: &Context, work: &Work) -> bool {
+    let Some(left) = &work.left else { return false };
+    for service in &left.services {
+        if !resizing::is_needed(cx, service).await {
+            return false;
+        }
+    }
+    left.volumes.len() == left.services.len()
+}
+
 /// Why the current release is not fully applied, if it is not.
 pub(super) fn delay(view: &MapView, project: &Name) -> Option<String> {
     let reason = passes::unfinished(view, project)?.left.map(|left| format!(": {}", left.reason));
@@ -101,6 +116,15 @@ pub(super) fn lacks_pass(view: &MapView, project: &Name) -> bool {
     passes::unfinished(view, project).is_some_and(|work| work == Work::default())
 }
 
+/// Writes definitions that no release records, so no agent continues with what is left.
+pub(super) async fn once(cx: &Arc<Context>, target: &Target) -> Result<(), ApiError> {
+    let left = pass::run(cx, target, &Work::default(), true).await?;
+    cx.wake.for_all();
+    left.map_or(Ok(()), |left| {
+        Err(ApiError::new(ErrorCode::Fenced, left.reason).hint("see flocker status"))
+    })
+}
+
 /// Applies what it can of the current release. The caller has an operation on the project. `is_author` says
 /// that this operation has committed the release, so that no edit can be newer.
 pub(super) fn run<'a>(
@@ -113,7 +137,7 @@ pub(super) fn run<'a>(
         loop {
             let view = cx.map_view();
             let Some(work) = passes::unfinished(&view, project) else { return Ok(()) };
-            let Some(target) = Target::read(&view, project) else { return Ok(()) };
+            let Some(target) = Target::to_apply(&view, project) else { return Ok(()) };
             let left = pass::run(cx, &target, &work, is_author).await?;
             let rest = left.map(|left| Work { left: Some(left), ..work.clone() });
             if rest.as_ref() != Some(&work) {

@@ -3,27 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::Name;
-use flocker_gossip::map::MapView;
-use flocker_gossip::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 mod plan;
 
 use super::release::{after_change, record_present};
-use super::waiting::Awaited;
-use super::{converge, image_pins, replacement};
+use super::waiting::{Awaited, startable};
+use super::{converge, image_pins, late_members, replacement};
 use crate::agent::context::barrier::catch_up;
 use crate::agent::context::operation::{self, Operation};
 use crate::agent::context::{Context, capabilities};
-use crate::agent::deploy::order_by_dependencies;
-use crate::agent::deploy::project::unit;
 use crate::agent::operations::restore_points as points;
 use crate::agent::restore_point;
 use crate::agent::service::bundles;
 use crate::agent::state::operation_records::{Kind, Subject};
-use crate::agent::state::releases::definitions::Definitions;
 use crate::agent::state::releases::{self, ReleaseId};
 use crate::agent::state::restore_points::{self, Cause, RestorePoint};
 use crate::api::{ApiError, ErrorCode, Progress};
@@ -84,19 +78,6 @@ pub(crate) async fn run(
     Ok(report)
 }
 
-/// The services that do not wait for one that an operator keeps stopped.
-fn startable(view: &MapView, project: &Name) -> Vec<ServiceSpec> {
-    let mut services: Vec<_> = Definitions::read(view, project).specs().cloned().collect();
-    order_by_dependencies(&mut services);
-    let mut blocked = Vec::new();
-    services.retain(|service| {
-        let waits = service.options().depends_on.iter().any(|own| blocked.contains(&own.service));
-        blocked.extend((waits || service.stopped).then(|| unit(service).clone()));
-        !waits
-    });
-    services
-}
-
 pub(super) async fn resume(cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
     let Parameters { request, from } = op.parameters()?;
     let view = cx.map_view();
@@ -104,7 +85,10 @@ pub(super) async fn resume(cx: &Arc<Context>, op: &Operation) -> Result<(), ApiE
         let mut report = Plan::new(&view, &request)?.report();
         Box::pin(advance(cx, op, &request, &mut report, &mpsc::channel(1).0)).await
     } else if op.current_step() == RELEASE {
-        replacement::start_late(cx, &request.project).await
+        if request.data {
+            late_members::start(cx, op, &[&request.project]).await?;
+        }
+        Ok(())
     } else {
         Err(ApiError::new(ErrorCode::Busy, "the project got another release during its rollback"))
     }
@@ -128,7 +112,7 @@ async fn advance(
     let names = operation::lock_names(cx).await?;
     let view = cx.map_view();
     let draft = *Plan::new(&view, request)?.draft;
-    let _names = (draft.wanted.project != draft.present.project).then_some(names);
+    let names = (draft.wanted.project != draft.present.project).then_some(names);
     report.warnings.extend(match point {
         Some(point) => {
             let late = points::late_services(&view, &point);
@@ -136,6 +120,10 @@ async fn advance(
         }
         None => Box::pin(draft.commit(cx, op)).await?.into_warnings(),
     });
+    drop(names);
+    if request.data {
+        report.warnings.extend(late_members::start(cx, op, &[project]).await?);
+    }
     Ok(())
 }
 
@@ -159,7 +147,7 @@ async fn replace_data(
         op.step(DATA).await?;
     }
     if op.current_step() == DATA {
-        report.changes.extend(points::set_back(cx, project, point).await?);
+        report.changes.extend(points::set_back(cx, project, point, &mut report.warnings).await?);
         op.step(RELEASE).await?;
     }
     Ok(())

@@ -154,6 +154,10 @@ impl<'a> Setting<'a> {
         if services.any(|draft| schedule::has_zone(draft.engine.options())) {
             capabilities::require(cx, Capability::TimeZones)?;
         }
+        let mut services = request.project.deployment.services.iter();
+        if services.any(|draft| !draft.engine.options().mirrors().reads.is_empty()) {
+            capabilities::require(cx, Capability::Mirrors)?;
+        }
         let mut resolution =
             project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
         let Resolved { deployment, warnings, .. } = &mut resolution.resolved;
@@ -196,7 +200,12 @@ pub(crate) async fn deploy(
     };
     let project = request.project.name.clone();
     let command = format!("flocker deploy -p {project}");
-    let op = operation::begin(cx, Subject::Project(project.clone()), Kind::Deploy, command).await?;
+    // `flocker run` sends this for a service that is not deployed.
+    let kind = match &request.project.deployment.services[..] {
+        [only] if only.engine.options().setup().on_demand => Kind::Edit,
+        _ => Kind::Deploy,
+    };
+    let op = operation::begin(cx, Subject::Project(project.clone()), kind, command).await?;
     let result = Box::pin(deploy_prepared(cx, &op, request, origin, &images)).await;
     let release = state::releases::requested(&cx.map_view(), &project).map(|id| id.number);
     Ok(ReleaseReply::new(op.end(result).await?, release))

@@ -22,7 +22,7 @@ use crate::agent::state::annotations::{BACKUP_POLICY, RELEASE_HELD};
 use crate::agent::state::operation_records::Kind;
 use crate::agent::state::releases::definitions::{Definitions, fingerprint};
 use crate::agent::state::releases::target::{Target, present};
-use crate::agent::state::releases::{self, Body, Cause, Release, Undo, passes};
+use crate::agent::state::releases::{self, Body, Cause, Release, Undo, held, passes};
 use crate::agent::state::{restore_points, updates};
 use crate::api::{ApiError, ErrorCode};
 
@@ -78,8 +78,15 @@ impl Draft {
         let project = self.wanted.project.name.clone();
         let view = cx.map_view();
         self.wanted.complete(&view);
+        if !self.has_new_data {
+            self.held = held(&view, &project);
+            self.held
+                .retain(|name| self.wanted.services.get(name).is_some_and(|own| own.spec.stopped));
+        }
         let mut committed = Committed::default();
-        if self.is_change(&view) {
+        if op.kind() == Kind::Edit && self.changes_only_on_demand() {
+            Box::pin(self.apply_unrecorded(cx, op)).await?;
+        } else if self.is_change(&view) {
             let body = self.body(&view).encode()?;
             if matches!(op.kind(), Kind::Deploy | Kind::Down) {
                 op.step("release").await?;
@@ -96,6 +103,25 @@ impl Draft {
         }
         committed.delay = converge::delay(&cx.map_view(), &project);
         Ok(committed)
+    }
+
+    /// Whether it only defines services for `flocker run`, with new volumes and secrets for them.
+    fn changes_only_on_demand(&self) -> bool {
+        let Self { present, wanted, .. } = self;
+        present.regular_specs().eq(wanted.regular_specs())
+            && present.volumes.iter().all(|(name, old)| wanted.volumes.get(name) == Some(old))
+            && present.secrets.iter().all(|(name, old)| wanted.secrets.get(name) == Some(old))
+    }
+
+    /// A release would pause the project, fail a `deploy --wait`, and become what a rollback undoes.
+    async fn apply_unrecorded(&self, cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
+        let mut body = Body::new(self.wanted.clone());
+        body.definitions.services.retain(|name, _| self.redefined.contains(name));
+        body.encode()?;
+        let project = &self.wanted.project.name;
+        let release =
+            Release::next(&cx.map_view(), project, cx.me, self.cause, op.by(), cx.clock.wall());
+        converge::once(cx, &Target { release, body, strays: Vec::new() }).await
     }
 
     fn is_change(&self, view: &MapView) -> bool {
@@ -238,11 +264,6 @@ impl Draft {
         let copy = |(new, old)| Some(BACKUP_POLICY.set(new, &BACKUP_POLICY.readable(view, old)?));
         heirs.iter().filter_map(copy).collect()
     }
-}
-
-/// The services that a rollback or restore has stopped, and has yet to start.
-pub(super) fn held(view: &MapView, project: &Name) -> BTreeSet<Name> {
-    RELEASE_HELD.readable(view, project).unwrap_or_default()
 }
 
 /// Makes a release of what the project runs, unless its current release says that.

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
@@ -11,21 +10,18 @@ use flocker_gossip::model::{ProjectSpec, RouteSpec, SecretSpec, ServiceSpec};
 use tokio::sync::mpsc;
 
 use super::converge;
-use super::release::{Draft, after_change, held, record_present};
+use super::release::{Draft, after_change, record_present};
 use crate::agent::context::Context;
 use crate::agent::context::barrier::catch_up;
 use crate::agent::context::error::of_map;
 use crate::agent::context::operation::Operation;
 use crate::agent::deploy::project::history::History;
-use crate::agent::model::Decode as _;
-use crate::agent::operations::{lifecycle, rollout, services};
+use crate::agent::operations::{lifecycle, services};
 use crate::agent::state::annotations::RELEASE_HELD;
-use crate::agent::state::releases::Cause;
+use crate::agent::state::operation_records::Subject;
 use crate::agent::state::releases::definitions::{Definitions, Secret, Service};
-use crate::api::{ApiError, ErrorCode, Progress};
-
-/// How long members with older data wait for the others, which may need them for a quorum.
-const HEAD_START: Duration = Duration::from_secs(60);
+use crate::agent::state::releases::{Cause, held};
+use crate::api::{ApiError, Progress};
 
 /// A project from a backup, with this cluster's ids.
 pub(crate) struct Restored {
@@ -93,8 +89,17 @@ async fn hold(cx: &Context, project: &Name, services: &BTreeSet<Name>) -> Result
     Ok(())
 }
 
+/// Forgets that [`stop`] has stopped this service, so that a later stop counts as an operator's.
+pub(crate) async fn unhold(cx: &Context, service: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let Subject::Project(project) = Subject::of_service(&view, service) else { return Ok(()) };
+    let mut others = held(&view, &project);
+    others.remove(service);
+    hold(cx, &project, &others).await
+}
+
 /// Whether [`stop`] has stopped this service, and not an operator.
-pub(crate) fn was_running(view: &MapView, project: &Name, service: &Name) -> bool {
+pub(super) fn was_running(view: &MapView, project: &Name, service: &Name) -> bool {
     held(view, project).contains(service)
 }
 
@@ -127,14 +132,14 @@ pub(crate) async fn restore(
     Ok(warnings)
 }
 
-/// Commits definitions whose data is in place, which starts their services. Returns warnings.
+/// Commits definitions whose data is in place, which starts their services. The `late` ones are left to
+/// [`super::late_members::start`]. Returns warnings.
 pub(super) async fn commit(
     cx: &Arc<Context>,
     op: &Operation,
     mut draft: Draft,
     late: &[ServiceId],
 ) -> Result<Vec<String>, ApiError> {
-    let project = draft.wanted.project.name.clone();
     draft.has_new_data = true;
     for Service { spec, .. } in draft.wanted.services.values_mut() {
         if late.contains(&spec.id) && !spec.stopped {
@@ -143,23 +148,5 @@ pub(super) async fn commit(
         }
     }
     let committed = Box::pin(draft.commit(cx, op)).await.map_err(after_change)?;
-    start_late(cx, &project).await.map_err(after_change)?;
     Ok(committed.into_warnings())
-}
-
-/// Starts the members with older data once the others are ready.
-pub(super) async fn start_late(cx: &Arc<Context>, project: &Name) -> Result<(), ApiError> {
-    let view = cx.map_view();
-    if held(&view, project).is_empty() {
-        return Ok(());
-    }
-    if let Some(delay) = converge::delay(&view, project) {
-        return Err(ApiError::new(ErrorCode::TimedOut, delay));
-    }
-    let mut first: Vec<_> = Definitions::read(&view, project).specs().cloned().collect();
-    first.retain(|spec| spec.member.is_some() || spec.options().ensemble().is_some());
-    if let Err(error) = Box::pin(rollout::wait(cx, &first, HEAD_START, &mpsc::channel(1).0)).await {
-        tracing::info!(%project, %error, "starting the remaining members");
-    }
-    give_up(cx, project).await
 }

@@ -4,13 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::Name;
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::converge;
 use crate::agent::context::Context;
-use crate::agent::operations::rollout;
+use crate::agent::deploy::order_by_dependencies;
+use crate::agent::deploy::project::unit;
+use crate::agent::operations::{revisions, rollout};
+use crate::agent::service::resizing;
+use crate::agent::state::lifecycle::named;
+use crate::agent::state::releases::definitions::Definitions;
 use crate::agent::state::releases::{self, Cause, ReleaseId};
 use crate::agent::state::updates;
 use crate::api::{ApiError, ErrorCode, Progress, StepState};
@@ -18,6 +24,16 @@ use crate::transfer::releases::replaced;
 use crate::transfer::with_hint;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The failed update of a member, if the removal of other members waits for it.
+fn failed_shrink(cx: &Context, project: &Name) -> Option<ApiError> {
+    let view = cx.map_view();
+    let mut services = view.project(project)?.services.values().flat_map(|name| named(&view, name));
+    services.find_map(|service| {
+        let error = revisions::failed(&view, service)?;
+        resizing::shrink(cx, service)?.staying.contains(&service.name).then_some(error)
+    })
+}
 
 /// Projects, each with the release that it had when the wait began.
 pub(crate) struct Awaited(Vec<(Name, Option<ReleaseId>)>);
@@ -60,6 +76,9 @@ impl Awaited {
                 // Whole seconds, because an error quotes the time.
                 return Ok(within.saturating_sub(Duration::from_secs(elapsed.as_secs())));
             };
+            if let Some(error) = self.0.iter().find_map(|(project, _)| failed_shrink(cx, project)) {
+                return Err(self.advise(cx, error));
+            }
             if elapsed >= within {
                 return Err(ApiError::new(ErrorCode::TimedOut, text).hint("see flocker status"));
             }
@@ -117,4 +136,17 @@ impl Awaited {
             _ => error,
         }
     }
+}
+
+/// The services that do not wait for a stopped one.
+pub(super) fn startable(view: &MapView, project: &Name) -> Vec<ServiceSpec> {
+    let mut services: Vec<_> = Definitions::read(view, project).specs().cloned().collect();
+    order_by_dependencies(&mut services);
+    let mut blocked = Vec::new();
+    services.retain(|service| {
+        let waits = service.options().depends_on.iter().any(|own| blocked.contains(&own.service));
+        blocked.extend((waits || service.stopped).then(|| unit(service).clone()));
+        !waits
+    });
+    services
 }

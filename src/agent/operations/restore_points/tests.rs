@@ -168,12 +168,17 @@ async fn volumes_go_back_and_forth_after_a_move_and_a_failover() {
     cluster.heal().await;
     cluster.settle().await;
     for index in [0, 0, 1] {
-        let done = set_back(&node.cx, &name("test"), &points[index]).await.expect("goes back");
+        let done = set_back(&node.cx, &name("test"), &points[index], &mut Vec::new())
+            .await
+            .expect("goes back");
         assert!(done.iter().all(|text| text.contains("kept as branch")), "{done:?}");
         assert_eq!(read(&cluster, "db").await, index.to_string());
         assert_eq!(read(&cluster, "web").await, index.to_string());
     }
-    assert_eq!(set_back(&node.cx, &name("other"), &points[0]).await, Ok(Vec::new()));
+    assert_eq!(
+        set_back(&node.cx, &name("other"), &points[0], &mut Vec::new()).await,
+        Ok(Vec::new())
+    );
 }
 
 #[tokio::test]
@@ -191,7 +196,8 @@ async fn a_point_that_has_lost_a_snapshot_says_so_and_sets_nothing_back() {
     let listed = entries(&node.cx, &name("test")).await;
     assert!(listed[0].missing.is_empty());
     assert_eq!(listed[1].missing, [name("rows")]);
-    let error = set_back(&node.cx, &name("test"), &point).await.expect_err("is refused");
+    let error =
+        set_back(&node.cx, &name("test"), &point, &mut Vec::new()).await.expect_err("is refused");
     assert_eq!(error.code, ErrorCode::NotFound);
     assert_eq!(read(&cluster, "web").await, "new");
 }
@@ -236,4 +242,27 @@ async fn a_requested_point_that_lacks_a_volume_fails_and_is_not_kept() {
     let error = keep_if_complete(&node.cx, &name("test"), point).expect_err("fails");
     assert_eq!(error.code, ErrorCode::Busy);
     assert_eq!(restore_points::find(&node.cx.map_view(), &name("test"), &taken), None);
+}
+
+#[tokio::test]
+async fn data_is_set_back_only_if_no_failover_would_undo_that_or_it_says_so() {
+    let cluster = cluster().await;
+    let node = &cluster.nodes[1];
+    let point = take(node).await;
+    cluster.isolate(0).await;
+    let mut warnings = Vec::new();
+    set_back(&node.cx, &name("test"), &point, &mut warnings).await.expect("goes back");
+    assert!(
+        warnings.len() == 2 && warnings.iter().all(|text| text.contains("node-1")),
+        "{warnings:?}"
+    );
+
+    let rows = node.volume("rows").id;
+    let confirm =
+        |master| Box::pin(replication::confirm(&node.cx, rows, master, Duration::from_secs(1)));
+    assert_eq!(confirm(cluster.nodes[2].cx.me).await.unwrap_err().code, ErrorCode::Fenced);
+    cluster.set_liveness(2, Liveness::Live);
+    cluster.cut_off(2);
+    write(&cluster, "db", "new").await;
+    assert_eq!(confirm(node.cx.me).await.unwrap_err().code, ErrorCode::TimedOut);
 }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::unit;
+use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::number_of;
 use crate::agent::state::annotations::SECRET_GENERATION;
 use crate::agent::state::{lifecycle, projects, updates};
@@ -121,6 +122,11 @@ impl Definitions {
         self.services.values().map(|service| &service.spec)
     }
 
+    /// All services but those that only `flocker run` has defined.
+    pub(crate) fn regular_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.specs().filter(|spec| !spec.options().setup().on_demand)
+    }
+
     pub(crate) fn has(&self, service: ServiceId) -> bool {
         self.specs().any(|own| own.id == service)
     }
@@ -140,10 +146,8 @@ impl Definitions {
 
     /// Adds the existing volumes and secrets that the project names, and frees the names of absent services.
     pub(crate) fn complete(&mut self, view: &MapView) {
-        let units: BTreeSet<Name> = self.specs().map(|spec| unit(spec).clone()).collect();
-        let ProjectSpec { services, endpoints, volumes, secrets, .. } = &mut self.project;
-        services.retain(|_, name| units.contains(name));
-        endpoints.retain(|key, _| services.contains_key(key));
+        self.free_unused_names();
+        let ProjectSpec { volumes, secrets, .. } = &self.project;
         for volume in volumes.values().filter_map(|name| view.volume_named(name)) {
             self.volumes.entry(volume.name.clone()).or_insert_with(|| volume.spec.clone());
         }
@@ -151,6 +155,13 @@ impl Definitions {
             self.secrets.entry(secret.name.clone()).or_insert_with(|| Secret::of(view, secret));
         }
         self.point_routes();
+    }
+
+    pub(super) fn free_unused_names(&mut self) {
+        let units: BTreeSet<Name> = self.specs().map(|spec| unit(spec).clone()).collect();
+        let ProjectSpec { services, endpoints, .. } = &mut self.project;
+        services.retain(|_, name| units.contains(name));
+        endpoints.retain(|key, _| services.contains_key(key));
     }
 
     fn point_routes(&mut self) {

@@ -21,11 +21,38 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn read(view: &MapView, project: &Name) -> Option<Self> {
+        let mut target = Self::against_rivals(view, project, &whole(view, project))?;
+        target.body.definitions.change_ids(|spec| living_id(view, spec.id));
+        Some(target)
+    }
+
+    /// What a pass writes. It respects the services that were removed or added without a release.
+    pub(crate) fn to_apply(view: &MapView, project: &Name) -> Option<Self> {
         let all = whole(view, project);
+        let mut target = Self::against_rivals(view, project, &all)?;
+        let wanted = &mut target.body.definitions;
+        let removed = removed_by_operator(view, wanted, &all);
+        wanted.services.retain(|name, _| !removed.contains(name));
+        wanted.routes.retain(|_, route| !removed.contains(&route.service));
+        wanted.free_unused_names();
+        wanted.change_ids(|spec| living_id(view, spec.id));
+
+        let mut found = Definitions::read(view, project);
+        let added = found
+            .specs()
+            .filter(|spec| !wanted.has(spec.id) && !target.body.removed.contains(&spec.id));
+        let volumes = Vec::from_iter(added.filter_map(|spec| view.volume(&spec.volume_id()?)));
+        found.project.volumes.retain(|_, name| volumes.iter().any(|volume| volume.name == *name));
+        wanted.keep_volumes(&found.project);
+        Some(target)
+    }
+
+    /// The first of these releases, with the ids that it has recorded.
+    fn against_rivals(view: &MapView, project: &Name, all: &[Release]) -> Option<Self> {
         let release = all.first()?.clone();
         let mut body = release.body(view, project)?;
         let mut strays: Vec<VolumeSpec> = Vec::new();
-        for rival in rivals(&all).filter_map(|rival| rival.body(view, project)) {
+        for rival in rivals(all).filter_map(|rival| rival.body(view, project)) {
             let mut lost = rival.definitions;
             lost.routes.retain(|_, route| route.is_from_file);
             body.replaced.extend(lost.fingerprints());
@@ -41,7 +68,6 @@ impl Target {
             }
             body.definitions.keep_volumes(&lost.project);
         }
-        body.definitions.change_ids(|spec| living_id(view, spec.id));
         Some(Self { release, body, strays })
     }
 
@@ -60,8 +86,11 @@ impl Target {
     pub(crate) fn is_modified(&self, view: &MapView) -> bool {
         let wanted = &self.body.definitions;
         let found = Definitions::read(view, &wanted.project.name);
-        !found.services.keys().eq(wanted.services.keys())
-            || found.specs().zip(wanted.specs()).any(|(found, wanted)| {
+        !found
+            .regular_specs()
+            .map(|spec| &spec.name)
+            .eq(wanted.regular_specs().map(|spec| &spec.name))
+            || found.regular_specs().zip(wanted.regular_specs()).any(|(found, wanted)| {
                 essence(found) != essence(wanted) && updates::rolled_back(view, found).is_none()
             })
     }
@@ -78,13 +107,57 @@ impl Target {
     }
 }
 
-/// The id of a service, or if that was deleted, the one under which it returns. All nodes derive the same.
+/// The current release's services that `service rm`, or a node of 0.3.0, has deleted.
+fn removed_by_operator(view: &MapView, wanted: &Definitions, all: &[Release]) -> Vec<Name> {
+    let (removed, others): (Vec<_>, Vec<_>) = wanted.specs().partition(|spec| {
+        is_deleted(view, spec.id)
+            && view.service(&living_id(view, spec.id)).is_none()
+            && !is_removed_by_release(view, &wanted.project.name, all, spec)
+    });
+    // After a `down`, the services that were still waiting to be created stay away too.
+    let is_down = !removed.is_empty()
+        && others.iter().all(|spec| !is_deleted(view, spec.id) && view.service(&spec.id).is_none());
+    removed.iter().chain(others.iter().filter(|_| is_down)).map(|spec| spec.name.clone()).collect()
+}
+
+/// Whether another release accounts for the deletion of a service, or has defined it again since.
+fn is_removed_by_release(
+    view: &MapView,
+    project: &Name,
+    all: &[Release],
+    service: &ServiceSpec,
+) -> bool {
+    let next = living_id(view, service.id);
+    (1..all.len()).any(|index| {
+        let Some(Target { release, body, .. }) =
+            Target::against_rivals(view, project, &all[index..])
+        else {
+            return false;
+        };
+        match body.definitions.services.get(&service.name) {
+            Some(own) if living_id(view, own.spec.id) == next => false,
+            Some(_) if !all[0].succeeds(release.id) => true,
+            _ => body.removed.iter().any(|id| *id == next || successor(*id) == next),
+        }
+    })
+}
+
+fn is_deleted(view: &MapView, id: ServiceId) -> bool {
+    view.deleted(&ServiceSpec::key_of(&id)).is_some()
+}
+
+/// The id under which a deleted service returns. All nodes derive the same.
+fn successor(id: ServiceId) -> ServiceId {
+    let mut bytes = *id.as_bytes();
+    // The first bytes are a time and a version, and the last three give the service's address.
+    bytes[9..13].copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..4]);
+    ServiceId::from_bytes(bytes)
+}
+
+/// The id of a service, or if that was deleted, the one under which it returns.
 pub(crate) fn living_id(view: &MapView, mut id: ServiceId) -> ServiceId {
-    while view.deleted(&ServiceSpec::key_of(&id)).is_some() {
-        let mut bytes = *id.as_bytes();
-        // The first bytes are a time and a version, and the last three give the service's address.
-        bytes[9..13].copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..4]);
-        id = ServiceId::from_bytes(bytes);
+    while is_deleted(view, id) {
+        id = successor(id);
     }
     id
 }
@@ -92,7 +165,7 @@ pub(crate) fn living_id(view: &MapView, mut id: ServiceId) -> ServiceId {
 /// A project as it will be once its current release is applied. The next release starts from this.
 pub(crate) fn present(view: &MapView, project: &Name) -> Definitions {
     let mut found = Definitions::read(view, project);
-    let Some(target) = Target::read(view, project) else { return found };
+    let Some(target) = Target::to_apply(view, project) else { return found };
     let wanted = &target.body.definitions;
     let work = passes::unfinished(view, project);
     if let Some(work) = &work {

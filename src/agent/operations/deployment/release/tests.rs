@@ -448,3 +448,73 @@ async fn a_half_restored_project_keeps_its_command_after_a_deployment() {
     let command = problem(node, ProblemKind::RestoreIncomplete).await.unwrap().entry.command;
     assert_eq!(command.as_deref(), Some("flocker backup restore -p test --replace"));
 }
+
+#[tokio::test]
+async fn a_rival_brings_no_service_back_that_an_operator_has_removed() {
+    let cluster = start(2, &["web", "worker"]).await;
+    let node = &cluster.nodes[0];
+    cluster.isolate(1).await;
+    deploy(&cluster.nodes[1], "lost", &["web", "worker"]).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    deploy(node, "won", &["web", "worker", "extra"]).await;
+    for service in ["worker", "extra"] {
+        node.api.remove_service(name(service)).await.unwrap();
+    }
+    cluster.heal().await;
+    until_versions(node, "web=won").await;
+    assert!(states(node).await.starts_with("2 deploy modified"));
+}
+
+#[tokio::test]
+async fn a_waiting_release_does_not_undo_a_down_through_an_older_node() {
+    let cluster = start(3, &["db"]).await;
+    let [master, apart, _] = roles(&cluster);
+    let node = &cluster.nodes[master];
+    cluster.isolate(apart).await;
+    let added = "  web: {image: app, environment: {V: '2'}, depends_on: [db]}";
+    cluster.nodes[apart].api.deploy_project(request(&(file("2", &["db"]) + added))).await.unwrap();
+    super::super::forget(&node.cx, &node.service("db")).await.unwrap();
+    cluster.heal().await;
+    until_versions(node, "").await;
+    deploy(node, "3", &["db"]).await;
+    until_versions(node, "db=3").await;
+}
+
+#[tokio::test]
+async fn a_service_for_one_off_runs_is_defined_without_a_release() {
+    let cluster = start(1, &["db"]).await;
+    let node = &cluster.nodes[0];
+    deploy(node, "2", &["db"]).await;
+    cluster.settle().await;
+    let before = listed(node).await;
+    for version in ["a", "b"] {
+        let mut tool = request(&file(version, &["db-tool"]).replace("data", "cache"));
+        tool.remove_orphans = false;
+        tool.project.disabled_services.extend([name("db")]);
+        let options = tool.project.deployment.services[0].engine.options_mut().unwrap();
+        options.job = true;
+        options.change_behaviour(|own| own.on_demand = true);
+        node.api.deploy_project(tool).await.unwrap();
+        assert_eq!(versions(node), format!("db-tool={version} db=2"));
+        cluster.master_of(node.volume("cache").id).await;
+        assert_eq!(listed(node).await, before);
+    }
+    let repeated = Target::to_apply(&node.cx.map_view(), &name("test")).unwrap();
+    assert!(repeated.body.definitions.project.volumes.contains_key(&name("cache")));
+    roll_back(node, |_| {}).await.unwrap();
+    assert_eq!(versions(node), "db=1");
+}
+
+#[tokio::test]
+async fn a_backup_has_a_service_as_stopped_only_if_an_operator_has_stopped_it() {
+    let cluster = start(1, &["db"]).await;
+    let node = &cluster.nodes[0];
+    let is_saved_stopped =
+        || crate::agent::backup::definitions::capture(&node.cx, None).services[0].spec.stopped;
+    replacement::stop(&node.cx, &name("test"), &mpsc::channel(1).0).await.unwrap();
+    deploy(node, "2", &["db"]).await;
+    assert!(node.service("db").stopped && !is_saved_stopped());
+    command(node, ServiceRequest::Start { service: name("db") }).await.unwrap();
+    command(node, ServiceRequest::Stop { service: name("db") }).await.unwrap();
+    assert!(is_saved_stopped());
+}

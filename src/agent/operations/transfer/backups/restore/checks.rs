@@ -19,13 +19,7 @@ pub(super) fn make_plan(cx: &Context, task: &Task) -> Result<Plan, ApiError> {
     let view = cx.map_view();
     let selected = &task.choice.selected;
     let saved = &selected.saved;
-    let mut current = definitions::capture(cx, None);
-    for service in &mut current.services {
-        let was_running = saved
-            .project_specs()
-            .any(|project| replacement::was_running(&view, &project.name, &service.spec.name));
-        service.spec.stopped &= !was_running;
-    }
+    let current = definitions::capture(cx, None);
     let services = saved.service_specs().map(|service| draft(unit(service), service)).collect();
     let ruled = saved.services.iter().filter(|service| !service.rules.is_empty());
     let rules: rules::Rules =

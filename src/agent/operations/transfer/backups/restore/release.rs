@@ -16,7 +16,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::context::operation::{self, Operation};
 use crate::agent::diagnosis::notifications;
-use crate::agent::operations::deployment::{projects, replacement, secret_updates};
+use crate::agent::operations::deployment::{late_members, projects, replacement, secret_updates};
 use crate::agent::operations::{network_range, secrets};
 use crate::agent::state::annotations::BACKUP_RESTORE;
 use crate::agent::state::backups;
@@ -65,6 +65,8 @@ pub(super) async fn write(
     }
     backup::store(cx, finished).await?;
     cx.wake.for_all();
+    let restored = Vec::from_iter(plan.records.project_specs().map(|project| &project.name));
+    warnings.extend(late_members::start(cx, op, &restored).await?);
     shown.records = plan.records;
     Ok(warnings)
 }
