@@ -12,7 +12,7 @@ use super::saved::Definitions;
 use crate::agent::catalog::selector::format_time;
 use crate::agent::state::backups::report;
 use crate::api::ApiError;
-use crate::transfer::backup::{Backup, Restore, RestoredPoint, Selection};
+use crate::transfer::backup::{Backup, Origin, Restore, RestoredPoint, Selection};
 
 /// The most states of a project that are tried, newest first, to find a whole one.
 const MAX_ATTEMPTS: usize = 10;
@@ -44,15 +44,10 @@ pub(crate) async fn choose(
     is_cluster_empty: bool,
 ) -> Result<Choice, ApiError> {
     let catalog = archive.catalog().await?;
-    let mut choice = Choice::default();
     if let Some(name) = &request.selection.volume {
-        let found = archive.find(&catalog, &request.selection).await?;
-        let (id, backup) =
-            newest(&found).ok_or_else(|| archive.no_backup(&format!("volume {name}")))?;
-        choice.selected = Selected::volume(&catalog, id, request.rename.as_ref());
-        choice.backups.insert(id, backup);
-        return Ok(choice);
+        return choose_volume(archive, &catalog, request, name).await;
     }
+    let mut choice = Choice::default();
     let only = request.selection.project.as_ref();
     let (mut all, saved_at) = archive.definitions(only).await?;
     let deployed = all
@@ -60,6 +55,7 @@ pub(crate) async fn choose(
         .map(|project| project.name.clone())
         .filter(|name| only.is_none_or(|only| only == name) && all.services_digest(name).is_some());
     let deployed = Vec::from_iter(deployed);
+    let mut later_volumes = Vec::new();
     for project in deployed {
         let selection = Selection { volume: None, project: Some(project.clone()) };
         let found = archive.find(&catalog, &selection).await?;
@@ -81,6 +77,12 @@ pub(crate) async fn choose(
             continue;
         };
         choice.add(&project, &state, &found);
+        later_volumes.extend(choice.add_later_volumes(
+            &project,
+            &mut state.definitions,
+            &all,
+            &found,
+        ));
         selection::add_later_routes(&mut state.definitions, &all);
         match only {
             Some(_) => all = state.definitions,
@@ -94,6 +96,7 @@ pub(crate) async fn choose(
         Some(project) => Selected::project(&all, project, is_cluster_empty),
         None => Selected::everything(all),
     };
+    choice.selected.shared_volumes.extend(later_volumes);
     choice.add_remaining(archive, &catalog).await?;
     if let Some(name) = request.rename.as_ref().filter(|_| only.is_some()) {
         choice.selected = choice.selected.renamed(name)?;
@@ -102,6 +105,19 @@ pub(crate) async fn choose(
         service.rules = PlacementRules::default();
     }
     Ok(choice)
+}
+
+async fn choose_volume(
+    archive: &Archive,
+    catalog: &Definitions,
+    request: &Restore,
+    name: &Name,
+) -> Result<Choice, ApiError> {
+    let found = archive.find(catalog, &request.selection).await?;
+    let (id, backup) =
+        newest(&found).ok_or_else(|| archive.no_backup(&format!("volume {name}")))?;
+    let selected = Selected::volume(catalog, id, request.rename.as_ref());
+    Ok(Choice { selected, backups: [(id, backup)].into(), ..Choice::default() })
 }
 
 /// Whether `--at` names a backup of this project.
@@ -130,16 +146,8 @@ async fn find_state(
             let mut unlisted = needed(&latest);
             unlisted.retain(|volume| !found.contains_key(volume));
             found.extend(archive.of(catalog, &unlisted).await?);
-            if let Some(oldest) = oldest_of_latest(&found, &needed(&latest)) {
-                // Earlier definitions may lack the volume whose backup was asked for.
-                let earlier = archive.definitions_of(oldest.0, &oldest.1).await?;
-                let has_volume = earlier.is_some_and(|(earlier, _)| {
-                    earlier.volumes.iter().any(|volume| volume.id == anchor.0)
-                });
-                if has_volume || !is_named {
-                    anchor = oldest;
-                }
-            }
+            anchor =
+                oldest_usable(archive, &found, needed(&latest), is_named).await?.unwrap_or(anchor);
         }
         let (volume, anchor) = anchor;
         if let Some((definitions, saved_at)) = archive.definitions_of(volume, &anchor).await? {
@@ -151,7 +159,8 @@ async fn find_state(
             let is_whole = definitions.ran_at(volume, &anchor)
                 && needed.iter().all(|volume| backups.contains_key(volume));
             let state = State { definitions, saved_at, backups, is_whole };
-            if is_whole {
+            // Release 0.3 has no points to go back to, and restored the latest backup of each volume.
+            if is_whole || anchor.origin == Origin::default() {
                 return Ok(Some(state));
             }
             partial.get_or_insert(state);
@@ -161,6 +170,27 @@ async fn find_state(
         }
     }
     Ok(partial)
+}
+
+/// The backup whose definitions suit the latest backups of these volumes: the oldest. Only a restore point may
+/// be from before one of the volumes was added, unless a later backup was asked for.
+async fn oldest_usable(
+    archive: &Archive,
+    found: &Found,
+    mut volumes: Vec<VolumeId>,
+    is_named: bool,
+) -> Result<Option<(VolumeId, Backup)>, ApiError> {
+    while let Some((volume, backup)) = oldest_of_latest(found, &volumes) {
+        let definitions = archive.definitions_of(volume, &backup).await?;
+        let saved = definitions.map(|(then, _)| then.volumes).unwrap_or_default();
+        let lacks_volume = latest(found)
+            .any(|(id, _)| volumes.contains(&id) && saved.iter().all(|own| own.id != id));
+        if !lacks_volume || (backup.origin.point.is_some() && !is_named) {
+            return Ok(Some((volume, backup)));
+        }
+        volumes.retain(|other| *other != volume);
+    }
+    Ok(None)
 }
 
 fn latest(found: &Found) -> impl Iterator<Item = (VolumeId, Backup)> {
@@ -265,6 +295,30 @@ impl Choice {
             ));
         }
         self.backups.extend(state.backups.clone());
+    }
+
+    /// A project keeps the volumes that it has gained since a point, so they come back if they are lost.
+    fn add_later_volumes(
+        &mut self,
+        project: &Name,
+        earlier: &mut Definitions,
+        later: &Definitions,
+        found: &Found,
+    ) -> Vec<VolumeId> {
+        let mut added = Vec::new();
+        for volume in later.volumes_of(project) {
+            if found.get(&volume.id).is_some_and(|all| !all.is_empty())
+                && earlier.volumes.iter().all(|old| old.id != volume.id && old.name != volume.name)
+            {
+                selection::add_later_volume(earlier, later, project, volume);
+                added.push(volume.id);
+                self.warnings.push(format!(
+                    "volume {} is newer than the restored release, which does not use it: it keeps its data, or else gets its latest backup",
+                    volume.name
+                ));
+            }
+        }
+        added
     }
 
     /// Gives the volumes outside any restore point their latest backups.

@@ -96,7 +96,7 @@ pub(crate) async fn upload_now(
 }
 
 /// The caller has the turn.
-pub(super) async fn run(
+pub(crate) async fn run(
     cx: &Arc<Context>,
     subject: Subject,
     job: Job,

@@ -35,13 +35,19 @@ pub(super) async fn run(
     let all = super::snapshots(restic).await?;
     if let Some(volume) = subject {
         let own = Vec::from_iter(all.iter().filter_map(|snapshot| snapshot.complete("")));
-        let mut project = vec![(keep, own)];
+        let mut project = vec![(keep, own.clone())];
         let siblings =
             point::covered(&view).into_values().find(|volumes| volumes.contains(&volume));
         for sibling in siblings.unwrap_or_default() {
             if sibling != volume {
                 let keep = settings.policy_of(&view, Some(sibling)).keep();
-                project.push((keep, stored(cx, restic, settings, sibling).await?));
+                project.push(match stored(cx, restic, settings, sibling).await {
+                    Ok(backups) => (keep, backups),
+                    // Its own jobs report the failure.
+                    Err(_) => {
+                        (Keep::ALL, possible_points(&own, &settings.record(&view, Some(sibling))))
+                    }
+                });
             }
         }
         let kept = retained(&project);
@@ -56,11 +62,39 @@ pub(super) async fn run(
             policies.map(|policy| policy.keep().reach(policy.every())).max().unwrap_or_default();
         let mut backups = Vec::new();
         for volume in settings.recorded(&view) {
-            backups.extend(stored(cx, restic, settings, volume).await?);
+            let listed = stored(cx, restic, settings, volume).await;
+            backups.extend(
+                listed.unwrap_or_else(|_| {
+                    possible_backups(&all, &settings.record(&view, Some(volume)))
+                }),
+            );
         }
         forget(restic, expired_definitions(&all, &backups, reach, cx.clock.wall())).await?;
     }
     prune(restic).await
+}
+
+/// Those of a volume's restore points that an unreadable sibling may have a part of. They stay whole for the day
+/// of its repair.
+fn possible_points(own: &[Backup], sibling: &Record) -> Vec<Backup> {
+    let points = own.iter().filter(|backup| backup.origin.point.is_some());
+    points
+        .filter(|backup| {
+            Some(backup.taken) <= sibling.backup.last_success
+                || backup.origin.point == sibling.point
+        })
+        .cloned()
+        .collect()
+}
+
+/// Stands in for an unreadable repository: a backup under each of the definitions up to its last success.
+fn possible_backups(definitions: &[Snapshot], record: &Record) -> Vec<Backup> {
+    let last = record.backup.last_success;
+    let times =
+        definitions.iter().map(Snapshot::taken).filter(|taken| Some(*taken) <= last).chain(last);
+    times
+        .map(|taken| Backup { project: record.project.clone(), taken, ..Backup::default() })
+        .collect()
 }
 
 /// The names of the backups that a project's volumes keep. A restore point stays whole while any volume's

@@ -12,7 +12,7 @@ use crate::agent::context::Context;
 use crate::agent::context::barrier::catch_up;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::error::of_map;
-use crate::agent::deploy::project::Resolution;
+use crate::agent::deploy::project::{Resolution, Resolved};
 use crate::agent::routing::acme;
 use crate::agent::state::isolation;
 use crate::api::{ApiError, ErrorCode};
@@ -66,11 +66,38 @@ pub(crate) fn for_deployment(
             Mark::set(options, mark.as_ref());
         }
     }
+    let original = resolution.resolved.record.cloned_from.as_ref();
+    if in_force.network && original.is_some_and(|original| view.project(original).is_some()) {
+        drop_new_addresses(&view, project, &mut resolution.resolved);
+    }
     if in_force.any() {
         resolution.resolved.notes.push(format!("project {name} is a copy: {in_force}"));
     }
     resolution.history.isolation = mark;
     Ok(())
+}
+
+/// A copy's file is its original's. A route or fixed port in it may be free only because the original is down, or
+/// has yet to be deployed from that file.
+fn drop_new_addresses(view: &MapView, project: &Project, resolved: &mut Resolved) {
+    let routes =
+        resolved.deployment.routes.extract_if(.., |route| view.route(&route.key).is_none());
+    let mut dropped = Vec::from_iter(routes.map(|route| route.key.to_string()));
+    let old = view.project(&project.name).into_iter().flat_map(|old| old.endpoints.values());
+    let held = Vec::from_iter(old.flat_map(|own| &own.ports));
+    let fixed = Vec::from_iter(project.endpoints.values().flat_map(|own| &own.ports));
+    for endpoints in resolved.record.endpoints.values_mut() {
+        let ports = endpoints
+            .ports
+            .extract_if(.., |port| fixed.contains(&&*port) && !held.contains(&&*port));
+        dropped.extend(ports.map(|port| port.to_string()));
+    }
+    if !dropped.is_empty() {
+        resolved.warnings.push(format!(
+            "an isolated copy does not take {}: reach it with 'flocker route add'",
+            dropped.join(", ")
+        ));
+    }
 }
 
 /// Marks what a restore is about to define. Returns the services that it has set to stopped, each with the reason.

@@ -8,6 +8,7 @@ use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
 use crate::agent::backup::saved::{
     Definitions, SavedProject, SavedService, SavedVolume, volume_owner,
 };
+use crate::agent::deploy::project::set_of;
 use crate::agent::model::Decode as _;
 use crate::agent::routing::acme;
 use crate::api::{ApiError, ErrorCode};
@@ -44,6 +45,34 @@ pub(crate) fn add_later_routes(earlier: &mut Definitions, later: &Definitions) {
             earlier.secrets.insert(name.clone(), value.clone());
         }
     }
+}
+
+/// Adds a volume of a project's later definitions, under the keys that its next deployment will look for.
+pub(crate) fn add_later_volume(
+    earlier: &mut Definitions,
+    later: &Definitions,
+    project: &Name,
+    volume: &SavedVolume,
+) {
+    let old = earlier.projects.iter_mut().find(|own| own.spec.name == *project);
+    let new = later.project_specs().find(|own| own.name == *project);
+    let Some((SavedProject { spec: old, .. }, new)) = old.zip(new) else { return };
+    let set = set_of(&volume.name);
+    for (key, name) in &new.volumes {
+        if (*name == volume.name || Some(name) == set.as_ref()) && !old.volumes.contains_key(key) {
+            old.volumes.insert(key.clone(), name.clone());
+            old.volume_details
+                .extend(new.volume_details.get(key).map(|own| (key.clone(), own.clone())));
+        }
+    }
+    if volume_owner(std::iter::once(&*old), &volume.name).is_none() {
+        // Its key was another volume's.
+        old.volumes.entry(volume.name.clone()).or_insert_with(|| volume.name.clone());
+    }
+    earlier
+        .repositories
+        .extend(later.repositories.get(&volume.id).map(|own| (volume.id, own.clone())));
+    earlier.volumes.push(volume.clone());
 }
 
 /// Replaces one project of a cluster's definitions with an earlier version of it.

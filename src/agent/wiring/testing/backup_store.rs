@@ -17,12 +17,28 @@ type Files = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 /// The description and the files of each snapshot, by repository.
 #[derive(Default)]
-pub(super) struct MemoryStore(Mutex<BTreeMap<String, Vec<(Value, Files)>>>);
+pub(super) struct MemoryStore {
+    repositories: Mutex<BTreeMap<String, Vec<(Value, Files)>>>,
+    unreadable: Mutex<Option<String>>,
+}
+
+impl super::TestCluster {
+    /// From now on every call for this repository fails, or none does.
+    pub(crate) fn set_unreadable(&self, repository: Option<String>) {
+        *locked(&self.backups.unreadable) = repository;
+    }
+}
 
 #[async_trait::async_trait]
 impl BackupStore for MemoryStore {
     async fn run(&self, call: BackupCall<'_>) -> Result<Bytes, (i32, String)> {
-        let mut repositories = locked(&self.0);
+        if locked(&self.unreadable)
+            .as_ref()
+            .is_some_and(|name| call.repository.ends_with(name.as_str()))
+        {
+            return Err((1, "failed to load snapshot".to_owned()));
+        }
+        let mut repositories = locked(&self.repositories);
         let snapshots = repositories.entry(call.repository.to_owned()).or_default();
         let is_named =
             |(about, _): &(Value, Files)| call.operands.iter().any(|id| about["id"] == *id);

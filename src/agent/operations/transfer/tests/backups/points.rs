@@ -5,6 +5,7 @@ use crate::agent::backup::{self, point};
 use crate::agent::context::operation;
 use crate::agent::diagnosis::notifications;
 use crate::agent::operations::network_range;
+use crate::agent::state::backups::schedule::Job;
 use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::wiring::testing::DUAL_STORAGE;
 use crate::api::{Destination, MoveRequest, NotifyRequest};
@@ -158,19 +159,65 @@ async fn a_job_that_has_never_run_lacks_no_data() {
     assert!(done.stopped.is_empty() && done.missing.is_empty(), "{done:?}");
 }
 
-#[tokio::test]
-async fn a_member_with_an_older_backup_starts_last() {
-    let file = with("  node: {image: db, volumes: ['state:/state'], deploy: {replicas: 2}}")
-        .replace("{data:", "{state: , data:");
-    let cluster = unscheduled(&["test"; 2], &file).await;
-    for single in ["uploads", "db-volumes", "state-1", "state-2"] {
+/// The members `a`, `b` and so on with these settings, backed up one by one in this order.
+async fn members_backed_up_in_turn(settings: &[&str]) -> TestCluster {
+    let mut file = SHOP.to_owned();
+    for (member, own) in ('a'..='z').zip(settings) {
+        let service = format!(
+            "  {member}: {{image: db, expose: [1], volumes: ['of-{member}:/d'], x-flocker: {{member-of: store, {own}}}}}"
+        );
+        file = file.replace("volumes: {", &format!("{service}\nvolumes: {{of-{member}: , "));
+    }
+    let cluster = unscheduled(&["test"; 3], &file).await;
+    for single in
+        ["uploads", "db-volumes", "of-a", "of-b", "of-c"].into_iter().take(2 + settings.len())
+    {
         tokio::time::sleep(Duration::from_secs(1)).await;
         back_up(&cluster, volume(single)).await;
     }
+    cluster
+}
+
+#[tokio::test]
+async fn members_with_older_backups_start_one_by_one_after_the_newest() {
+    let cluster = members_backed_up_in_turn(&[""; 3]).await;
     let text = plan(&cluster).await.text;
-    assert!(text.contains("member node-1 ") && !text.contains("member node-2 "), "{text}");
-    assert!(!restore(&cluster, &replace()).await.unwrap().points[0].consistent);
+    assert!(text.contains("member a ") && !text.contains("member c "), "{text}");
+    // As if none were ready without a quorum.
+    let set_starting =
+        |is_starting| cluster.nodes.iter().for_each(|node| node.engine.set_starting(is_starting));
+    set_starting(true);
+    let watching = async {
+        for expected in ["c", "ac"] {
+            tokio::time::sleep(Duration::from_secs(40)).await;
+            for member in ["a", "b", "c"] {
+                assert_eq!(
+                    cluster.instances(member).await.len(),
+                    usize::from(expected.contains(member)),
+                    "{member} of {expected}"
+                );
+            }
+        }
+        set_starting(false);
+    };
+    let asked = replace();
+    assert!(!tokio::join!(restore(&cluster, &asked), watching).0.unwrap().points[0].consistent);
     cluster.settle().await;
+}
+
+#[tokio::test]
+async fn a_replica_starts_only_if_its_fixed_primary_has_the_newer_backup() {
+    let cluster = members_backed_up_in_turn(&["fixed-primary: true", ""]).await;
+    let asked = Request::Backup(BackupRequest::Restore(replace()));
+    let seen = Box::pin(request::<Restored>(&cluster, asked, Grant::default(), "")).await;
+    seen.outcome.unwrap();
+    assert!(seen.text.contains("replica b stays stopped"), "{}", seen.text);
+    cluster.running("a").await;
+    assert!(cluster.nodes[0].service("b").stopped && cluster.instances("b").await.is_empty());
+
+    back_up(&cluster, volume("of-a")).await;
+    restore(&cluster, &replace()).await.unwrap();
+    assert!(cluster.running("a").await.1.started < cluster.running("b").await.1.started);
 }
 
 #[tokio::test]
@@ -257,10 +304,7 @@ async fn a_project_whose_volumes_have_opted_out_gets_its_latest_release() {
 async fn a_named_backup_is_restored_although_its_volume_is_newer_than_the_other_backups() {
     let cluster = unscheduled(&["test"], SHOP).await;
     back_up(&cluster, project()).await;
-    let file = with("  added: {image: app, volumes: ['extra:/extra']}");
-    cluster.up(&file.replace("{data:", "{extra: , data:")).await;
-    cluster.settle().await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    add_extra(&cluster).await;
     let made = back_up(&cluster, volume("extra")).await;
     let at = made.iter().find(|own| own.volume.is_some()).map(|own| own.name().to_owned());
     let asked = Restore { source: Source { from: None, at }, is_plan: true, ..replace() };
@@ -276,4 +320,104 @@ async fn a_drill_takes_no_route_of_an_original_that_is_down() {
     let drill = Restore { rename: Some(name("drill")), isolation: Restrictions::ALL, ..replace() };
     restore(&cluster, &drill).await.unwrap();
     assert_eq!(cluster.nodes[0].cx.map_view().routes().count(), 0);
+
+    let file = SHOP.replace("expose: [5432]", "ports: ['15432:5432']");
+    let reply = cluster.try_up_as("drill", &file, |_| {}).await.unwrap();
+    assert!(format!("{reply:?}").contains("does not take"), "{reply:?}");
+    let view = cluster.nodes[0].cx.map_view();
+    assert_eq!(view.routes().count(), 0);
+    assert!(view.project(&name("drill")).unwrap().endpoints[&name("db")].ports.is_empty());
+}
+
+/// Deploys the service `added` with the volume `extra`.
+async fn add_extra(cluster: &TestCluster) {
+    let file = with("  added: {image: app, volumes: ['extra:/extra']}");
+    cluster.up(&file.replace("{data:", "{extra: , data:")).await;
+    cluster.settle().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+#[tokio::test]
+async fn a_volume_that_is_newer_than_the_point_keeps_its_data_or_gets_it_back() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    back_up(&cluster, project()).await;
+    add_extra(&cluster).await;
+    cluster.touch("added", "/extra", "saved");
+    back_up(&cluster, volume("extra")).await;
+    cluster.touch("added", "/extra", "later");
+    restore(&cluster, &replace()).await.unwrap();
+    assert!(read(&cluster, "extra", "later").await.is_some());
+    for selection in [project(), Selection::default()] {
+        remove_project(&cluster).await;
+        let done = restore(&cluster, &Restore { selection, ..replace() }).await.unwrap();
+        assert!(done.points[0].consistent && done.items.iter().all(|item| item.name != "added"));
+        add_extra(&cluster).await;
+        assert_eq!(cluster.files("added", "/extra"), ["saved"]);
+    }
+}
+
+/// Makes a backup without the tags that release 0.3.0 lacks.
+async fn back_up_as_before(cluster: &TestCluster, volume: &str) {
+    let cx = &cluster.nodes[0].cx;
+    let id = cluster.nodes[0].volume(volume).id;
+    let definitions = backup::job::run_now(cx, None, Job::Backup, backup::unobserved());
+    Box::pin(definitions).await.unwrap();
+    let settings = backup::settings(cx).unwrap();
+    let mut uploads = point::take(cx, &settings, &name("test"), &[id], "me").await.unwrap();
+    let upload = Upload { origin: Origin::default(), ..uploads.remove(&id).unwrap() };
+    Box::pin(backup::job::run(cx, Some(id), Job::Backup, Some(upload), backup::unobserved()))
+        .await
+        .unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+#[tokio::test]
+async fn backups_of_the_previous_release_give_the_latest_data_of_every_volume() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    let back_up_shop = async || {
+        back_up_as_before(&cluster, "db-volumes").await;
+        back_up_as_before(&cluster, "uploads").await;
+    };
+    back_up_shop().await;
+    add_extra(&cluster).await;
+    cluster.touch("added", "/extra", "saved");
+    back_up_as_before(&cluster, "extra").await;
+    remove_project(&cluster).await;
+    restore(&cluster, &replace()).await.unwrap();
+    assert_eq!(contents(&cluster, "").await, ["one"; 3]);
+    assert_eq!(cluster.files("added", "/extra"), ["saved"]);
+
+    // The new `extra` has no backup, which is no reason to take older data for the others.
+    fill(&cluster, "two");
+    back_up_shop().await;
+    remove_project(&cluster).await;
+    assert_eq!(restore(&cluster, &replace()).await.unwrap().missing, [name("extra")]);
+    assert_eq!(read(&cluster, "uploads", "-[a]*").await.unwrap(), "two");
+}
+
+#[tokio::test]
+async fn an_unreadable_repository_keeps_its_points_whole_and_lets_the_others_be_pruned() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    let policy = Policy { keep: "1".parse().ok(), ..Policy::default() };
+    ask::<Enabled>(&cluster, BackupRequest::Enable(Enable { policy, ..Enable::default() }))
+        .await
+        .unwrap();
+    let made = back_up(&cluster, project()).await;
+    let broken = made.into_iter().find(|own| own.volume == Some(name("db-volumes"))).unwrap();
+    cluster.set_unreadable(Some(broken.repository));
+    for _ in 0..3 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        ask::<Value>(&cluster, BackupRequest::Create(project())).await.unwrap_err();
+    }
+    let node = &cluster.nodes[0];
+    for subject in [Some(node.volume("uploads").id), None] {
+        Box::pin(backup::job::run_now(&node.cx, subject, Job::Upkeep, backup::unobserved()))
+            .await
+            .unwrap();
+    }
+    cluster.set_unreadable(None);
+    let listed: BackupList =
+        ask(&cluster, BackupRequest::List(volume("uploads"), Source::default())).await.unwrap();
+    assert_eq!(listed.backups.len(), 2);
+    assert_eq!(plan(&cluster).await.outcome.unwrap().points[0].name, broken.origin.point);
 }
