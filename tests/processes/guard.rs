@@ -146,6 +146,31 @@ async fn it_kills_at_the_deadline_though_the_agent_was_stopped() {
 }
 
 #[tokio::test]
+async fn a_pause_ends_when_the_agent_dies_but_not_when_it_reconnects() {
+    let folder = Sandbox::new();
+    let agent = Agent::new(folder.path(), 1).await;
+    let fenced = agent.service(folder.path(), 2).await;
+    let paused = agent.service(folder.path(), 3).await;
+    let never = BootTime::NEVER;
+    let endless = Protected { freeze_at: never, deadline: never, ..protected(&paused, FAR, FAR) };
+    for wanted in [endless, protected(&fenced, ms(0), FAR)] {
+        agent.engine.freeze(wanted.group.service, Hold::Snapshot).expect("freezes");
+        agent.guard.protect(wanted).await.expect("protects");
+    }
+    let Agent { engine, mut links, .. } = agent;
+    links.shutdown().await;
+    let stand_in = StandIn::start(folder.path()).await;
+    assert!(is_stopped(paused.pid), "no agent has died");
+    drop(stand_in);
+    until("the paused service resumes", || !is_stopped(paused.pid)).await;
+    assert!(is_stopped(fenced.pid) && !is_gone(paused.pid));
+    for instance in [paused, fenced] {
+        engine.kill(instance.service).await.expect("kills");
+    }
+    guard_leaves(folder.path()).await;
+}
+
+#[tokio::test]
 async fn an_extension_moves_the_deadline_and_thaws() {
     let folder = Sandbox::new();
     let agent = Agent::new(folder.path(), 1).await;

@@ -16,6 +16,7 @@
 //!   the newest agent. (From "never" to an instant is the one exception: it is the safer side.)
 //! - It alone lets run on what was frozen for a lease, by its own clock: an agent's word may be old by
 //!   the time that it acts on it.
+//! - It ends the snapshot pauses of an agent that has died, for services that are not fenced.
 //! - It never waits: not for the disk, not for a peer. Its table is written by a second thread.
 //! - Without a readable table it kills every process that carries its mark.
 //! - It never signals a process that is not proven to be the one it was told of.

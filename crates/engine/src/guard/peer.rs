@@ -8,6 +8,7 @@ use flocker_base::{BootTime, Incarnation};
 use rustix::event::PollFlags;
 
 use super::wire::{MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Request, WireError, split_frame};
+use crate::group::Stat;
 
 const READ_BYTES: usize = 16 << 10;
 
@@ -43,6 +44,12 @@ impl Peer {
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
+    }
+
+    /// The process that has connected.
+    pub(super) fn process(&self) -> Option<Stat> {
+        let pid = rustix::net::sockopt::socket_peercred(&self.stream).ok()?.pid;
+        Stat::read(u32::try_from(pid.as_raw_nonzero().get()).ok()?)
     }
 
     pub(super) const fn interest(&self) -> PollFlags {

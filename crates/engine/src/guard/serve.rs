@@ -67,6 +67,7 @@ pub(super) fn run(options: &GuardOptions) -> anyhow::Result<()> {
         timer,
         notes,
         peers: Vec::new(),
+        agent: None,
         idle_since: now,
         linger: options.linger.max(FIRST_LINGER),
         next_sweep: now,
@@ -173,6 +174,8 @@ struct Shell {
     timer: OwnedFd,
     notes: Notes,
     peers: Vec<Peer>,
+    /// The newest agent's process, until its death has been handled.
+    agent: Option<Stat>,
     /// Since when there has been no agent and nothing to hold.
     idle_since: BootTime,
     linger: Duration,
@@ -340,6 +343,21 @@ impl Shell {
         }
         peer.incarnation = Some(incarnation);
         self.linger = self.options.linger;
+        self.resume_orphans();
+        self.agent = peer.process();
+    }
+
+    /// Ends the pauses of a dead agent. One that has only lost its connection may still be reading a snapshot.
+    fn resume_orphans(&mut self) {
+        if self.agent.take_if(|agent| !agent.lives_on()).is_none() {
+            return;
+        }
+        let sight = Sight::new(Look::take);
+        for group in self.table.unfenced(SystemClock.boot()) {
+            if let Err(error) = self.hands.resume(&group, &sight) {
+                self.notes.say(format!("cannot resume service {}: {error}", group.service));
+            }
+        }
     }
 
     /// Signals first, then looks at what is left. Answers what was to be resumed and could not be.
@@ -450,6 +468,7 @@ impl Shell {
         let has_agent = self.peers.iter().any(|p| p.incarnation == Some(newest));
         if !has_agent {
             self.notes.orphaned();
+            self.resume_orphans();
         }
         if has_agent || !self.table.is_empty() {
             self.idle_since = now;

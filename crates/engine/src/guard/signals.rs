@@ -63,6 +63,13 @@ impl Hands {
         match cgroup {
             Some(_) if keep_frozen || !resume => Ok(Sent::Delivered),
             None if keep_frozen => Ok(Sent::NothingOfOurs),
+            _ => self.resume(group, sight),
+        }
+    }
+
+    /// Undoes the engine's freeze. A control group that was fenced or killed stays frozen.
+    pub(super) fn resume(&self, group: &ProcessGroup, sight: &Sight) -> io::Result<Sent> {
+        match self.cgroup(group) {
             Some(cgroup) if cgroup.has_container_box() => {
                 cgroup.container_box().thaw()?;
                 group.signal(Signal::CONT)

@@ -146,6 +146,14 @@ impl Table {
         self.held.values().map(|h| (h.protected, h.phase))
     }
 
+    /// The groups that may run at this instant.
+    pub fn unfenced(&self, now: BootTime) -> impl Iterator<Item = ProcessGroup> {
+        self.held().filter_map(move |(protected, phase)| {
+            let is_in_time = now < protected.freeze_at.min(protected.deadline);
+            (phase == Phase::Running && is_in_time).then_some(protected.group)
+        })
+    }
+
     /// Whether this group is held.
     #[must_use]
     pub fn holds(&self, group: &ProcessGroup) -> bool {

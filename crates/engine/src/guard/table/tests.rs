@@ -363,3 +363,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_service_is_unfenced_only_while_it_runs_and_its_freeze_is_not_due() {
+    let endless =
+        Protected { freeze_at: BootTime::NEVER, deadline: BootTime::NEVER, ..protected(1, 0, 0) };
+    let leased = protected(2, 1000, 1500);
+    let held = vec![
+        (endless, Phase::Running),
+        (leased, Phase::Running),
+        (protected(3, 5000, 5500), Phase::Frozen),
+        (protected(4, 5000, 5500), Phase::Killing),
+    ];
+    let table = Table::restored(Incarnation(1), held);
+    assert!(table.unfenced(at(999)).eq([endless.group, leased.group]));
+    assert!(table.unfenced(at(1000)).eq([endless.group]));
+}
