@@ -352,8 +352,8 @@ impl Engine for ProcessEngine {
         };
         let instance = |running: &Arc<Running>| {
             let mut instance = running.instance();
-            instance.frozen |=
-                running.is_fenced() && self.inner.cgroup(running).is_some_and(|c| c.is_frozen());
+            let unsure = running.is_fenced() && !instance.frozen;
+            instance.frozen |= unsure && self.inner.cgroup(running).is_some_and(|c| c.is_frozen());
             instance
         };
         running.iter().map(instance).collect()

@@ -5,7 +5,11 @@
 //! once all is written out, which taking the snapshot does: so it is taken, looked at, and dropped if
 //! it says nothing new.
 
+use std::fs::File;
 use std::path::PathBuf;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+use std::{io, thread};
 
 use flocker_base::{Epoch, Head, WallTime};
 
@@ -19,6 +23,8 @@ use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
 /// Files that may be counted anew for each second since the last snapshot: so that counting never
 /// takes more than a small part of one core. A volume of fewer files is always counted.
 const COUNTED_A_SECOND: u64 = 20_000;
+/// How often a pause checks whether its snapshot has been created.
+const CREATION_POLL: Duration = Duration::from_micros(500);
 
 impl Volume {
     pub(super) fn snapshot(
@@ -85,8 +91,12 @@ impl Volume {
         }
         // Most is written out while the writers still run.
         subvolume::info_by_now(&live)?;
-        let _frozen = Frozen::new(quiesce);
-        self.keep_as(&live, guid)
+        let snapshots = self.path("snapshots");
+        File::open(&snapshots)
+            .and_then(|directory| {
+                freeze_until_created(quiesce, &directory, || self.keep_as(&live, guid))
+            })
+            .map_err(|error| BackendError::io("watch", &snapshots, error))?
     }
 
     /// Whether the writable live folder may hold anything new. Costs a question or two to the file system, and
@@ -220,5 +230,70 @@ impl Volume {
         tracing::info!(volume = %self.id, to = %info.head, "rolled back");
         self.replace(&mut work)?;
         Ok(info)
+    }
+}
+
+/// Runs `take`, and keeps the writers frozen until it has added a snapshot to the directory or has returned.
+///
+/// A commit fixes the snapshot's content, adds its entry, and only then waits for the disk, which takes most of its
+/// time (Linux, `create_pending_snapshot`). The directory is locked throughout, but its size shows the entry. The
+/// caller holds the work lock, so nothing else adds one.
+fn freeze_until_created<T>(
+    quiesce: &dyn Quiesce,
+    directory: &File,
+    take: impl FnOnce() -> T,
+) -> io::Result<T> {
+    let size = directory.metadata()?.len();
+    let frozen = Frozen::new(quiesce);
+    thread::scope(|scope| {
+        let (_running, finished) = sync_channel::<()>(0);
+        thread::Builder::new().spawn_scoped(scope, move || {
+            while finished.recv_timeout(CREATION_POLL) == Err(RecvTimeoutError::Timeout) {
+                if directory.metadata().is_ok_and(|now| now.len() > size) {
+                    break;
+                }
+            }
+            drop(frozen);
+        })?;
+        Ok(take())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::SyncSender;
+
+    use super::*;
+    use crate::btrfs::tests::Disk;
+
+    #[derive(Debug)]
+    struct Writer(SyncSender<()>);
+
+    impl Quiesce for Writer {
+        fn freeze(&self) -> bool {
+            true
+        }
+
+        fn thaw(&self) {
+            self.0.send(()).expect("the test listens");
+        }
+    }
+
+    #[test]
+    fn writers_resume_once_the_snapshot_exists_or_has_failed() {
+        let disk = Disk::new(256);
+        let live = disk.path().join("live");
+        subvolume::create(&live).expect("creates");
+        let directory = File::open(disk.path()).expect("opens");
+        let (sender, thaws) = sync_channel(2);
+        let writer = Writer(sender);
+        let take = || {
+            thaws.recv_timeout(CREATION_POLL * 10).expect_err("is frozen");
+            subvolume::snapshot(&live, &disk.path().join("snapshot"), true).expect("takes it");
+            thaws.recv_timeout(Duration::from_secs(60)).expect("resumes before this returns");
+        };
+        freeze_until_created(&writer, &directory, take).expect("watches");
+        freeze_until_created(&writer, &directory, || ()).expect("watches");
+        assert_eq!(thaws.try_iter().count(), 1);
     }
 }
