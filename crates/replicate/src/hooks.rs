@@ -62,6 +62,11 @@ pub trait Quiesce: Send + Sync + Debug {
     fn is_coordinated(&self) -> bool {
         false
     }
+    /// Whether a time limit has resumed the writers before [`Quiesce::thaw`]. A backend that copies files must ask
+    /// after its last read, and discard the snapshot if so.
+    fn has_expired(&self) -> bool {
+        false
+    }
 }
 
 /// The service, frozen for as long as this lives.

@@ -102,7 +102,18 @@ async fn capture(cx: &Arc<Context>, round: &Arc<SharedRound>, volume: VolumeId) 
         return Capture::transient(Exclusion::Moving);
     };
     let quiesce: Arc<dyn Quiesce> = pause.clone();
-    let snapshot = match cx.replicator.snapshot_with(volume, quiesce).await {
+    let taken = tokio::select! {
+        biased;
+        taken = cx.replicator.snapshot_with(volume, quiesce) => taken,
+        never = pause.enforce_limit() => match never {},
+    };
+    let length = pause.length();
+    let pause_us = u64::try_from(length.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
+    if pause.has_expired() {
+        // Another round would only pause the writers again.
+        return Capture { pause_us, ..Capture::failed(Exclusion::Expired) };
+    }
+    let snapshot = match taken {
         Ok(Some(snapshot)) => snapshot,
         Ok(None) | Err(ReplicateError::NotMaster(_)) => {
             return Capture::transient(Exclusion::Moving);
@@ -112,14 +123,13 @@ async fn capture(cx: &Arc<Context>, round: &Arc<SharedRound>, volume: VolumeId) 
     // Replication skips a snapshot that has a successor, unless it is kept.
     locked(&cx.restore_points.pins).add((volume, snapshot.guid), cx.now());
     keep_snapshots(cx, &cx.map_view());
-    let length = pause.length();
     let exclusion = round.exclusion(volume).or(length.is_none().then_some(Exclusion::NotFrozen));
     if exclusion.is_none() {
         until_replicated(cx, volume, snapshot.head).await;
     }
     Capture {
         snapshot: Some(snapshot.guid),
-        pause_us: u64::try_from(length.unwrap_or_default().as_micros()).unwrap_or(u64::MAX),
+        pause_us,
         ..exclusion.map(Capture::transient).unwrap_or_default()
     }
 }

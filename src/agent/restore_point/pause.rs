@@ -4,6 +4,8 @@
 //! Starts, stops and fencing do not wait for a pause. They are detected, and exclude the volume.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, VolumeId};
 use flocker_replicate::Quiesce;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 
@@ -19,6 +22,9 @@ use crate::agent::state::restore_points::local::SharedRound;
 use crate::agent::state::restore_points::round::{Barrier, Event, Exclusion};
 use crate::agent::volume::services;
 use crate::engine::{Exit, Instance};
+
+/// The longest pause, however slow the storage is. It exceeds the wait for a silent coordinator.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Pause {
@@ -29,6 +35,8 @@ pub(super) struct Pause {
     epoch: Epoch,
     writers: Arc<dyn Quiesce>,
     before: Mutex<Option<Before>>,
+    began: Notify,
+    has_expired: AtomicBool,
     length: OnceLock<Duration>,
 }
 
@@ -60,6 +68,8 @@ impl Pause {
             volume,
             writers: services::quiesce(cx, volume, &services::stop_order(cx, volume).concat()),
             before: Mutex::default(),
+            began: Notify::new(),
+            has_expired: AtomicBool::new(false),
             length: OnceLock::new(),
         })
     }
@@ -67,6 +77,30 @@ impl Pause {
     /// How long the writers were frozen, if they were.
     pub(super) fn length(&self) -> Option<Duration> {
         self.length.get().copied()
+    }
+
+    /// Resumes the writers after [`MAX_PAUSE`], even if the snapshot's thread is stuck on its disk. Poll it for as long
+    /// as the snapshot runs. Cancel safe.
+    pub(super) async fn enforce_limit(&self) -> Infallible {
+        self.began.notified().await;
+        tokio::time::sleep(MAX_PAUSE).await;
+        self.expire();
+        std::future::pending().await
+    }
+
+    fn expire(&self) {
+        // The lock keeps the snapshot from ending, and the next one from freezing, until the writers have resumed.
+        let mut pending = locked(&self.before);
+        if let Some(before) = pending.take() {
+            self.has_expired.store(true, Ordering::SeqCst);
+            self.resume(&before);
+        }
+        drop(pending);
+    }
+
+    fn resume(&self, before: &Before) {
+        self.writers.thaw();
+        self.length.get_or_init(|| self.cx.now().saturating_since(before.time));
     }
 
     fn instances(&self) -> Vec<Instance> {
@@ -131,6 +165,7 @@ impl Quiesce for Pause {
             self.round.step(Event::Excluded(self.volume, Exclusion::NotFrozen));
             return false;
         }
+        self.began.notify_one();
         self.round.step(Event::Frozen(self.volume));
         self.round.block(self.volume, Barrier::AllFrozen);
         true
@@ -142,11 +177,44 @@ impl Quiesce for Pause {
         if let Some(why) = self.disturbance(&mut before) {
             self.round.step(Event::Excluded(self.volume, why));
         }
-        self.writers.thaw();
-        self.length.get_or_init(|| self.cx.now().saturating_since(before.time));
+        self.resume(&before);
+    }
+
+    fn has_expired(&self) -> bool {
+        self.has_expired.load(Ordering::SeqCst)
     }
 
     fn is_coordinated(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::spawn_blocking;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+
+    #[tokio::test]
+    async fn writers_resume_although_their_snapshot_hangs() {
+        let cluster = TestCluster::with_containers(1).await;
+        cluster
+            .up("services: {db: {image: db, volumes: ['rows:/data']}}\nvolumes: {rows: {}}")
+            .await;
+        cluster.settle().await;
+        let (node, Instance { volume, .. }) = cluster.running("db").await;
+        let round = Arc::new(SharedRound::new(Arc::clone(&node.cx.clock), &[volume]));
+        round.step(Event::Prepared(volume));
+        round.step(Event::Freeze);
+        let pause = Arc::new(Pause::new(&node.cx, &round, volume).expect("is the master"));
+        let backend = Arc::clone(&pause);
+        assert!(spawn_blocking(move || backend.freeze()).await.expect("returns"));
+        assert!(cluster.running("db").await.1.frozen && !pause.has_expired());
+        timeout(MAX_PAUSE + Duration::from_millis(10), pause.enforce_limit())
+            .await
+            .expect_err("never returns");
+        assert!(!cluster.running("db").await.1.frozen && pause.has_expired());
     }
 }

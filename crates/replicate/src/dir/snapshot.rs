@@ -6,6 +6,7 @@
 //! that the first pass may have read too early for what was just being written to them.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -236,8 +237,12 @@ impl Volume {
                 let seen = scan::walk(reading.root)?;
                 let large = if shares { Large::Share(&folder, &mut shared) } else { Large::Read };
                 let later = (may_wait && frozen.holds()).then_some(&mut later);
-                Capture { reading, large, later, specials: self.records_specials() }
-                    .pass(seen, &known)?
+                let taken = Capture { reading, large, later, specials: self.records_specials() }
+                    .pass(seen, &known)?;
+                if quiesce.has_expired() {
+                    return Err(BackendError::io("read", self.path("live"), ErrorKind::TimedOut));
+                }
+                taken
             };
             reading.complete(&mut taken, shared)?;
             if reading.catch_up(&mut taken, &later)? {

@@ -27,6 +27,8 @@ pub(crate) enum Exclusion {
     Slow,
     #[error("its services could not be paused")]
     NotFrozen,
+    #[error("its snapshot needed too long a pause")]
+    Expired,
     #[error("one of its services started or stopped meanwhile")]
     Disturbed,
     #[error("its master did not hear from the coordinating node in time")]

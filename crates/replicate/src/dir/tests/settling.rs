@@ -135,3 +135,28 @@ fn what_was_just_written_is_sure_at_once_only_where_no_writer_runs() {
         assert_eq!(taken.expect("reads")[1].settled, is_idle);
     }
 }
+
+#[test]
+fn a_snapshot_whose_pause_has_expired_is_discarded_and_the_next_one_has_its_changes() {
+    #[derive(Debug)]
+    struct Expired;
+    impl Quiesce for Expired {
+        fn freeze(&self) -> bool {
+            true
+        }
+        fn thaw(&self) {}
+        fn has_expired(&self) -> bool {
+            true
+        }
+    }
+    let (master, live) = Fresh::master();
+    master.take(1).expect("first");
+    fs::write(live.join("file"), "new").expect("write");
+    let taken =
+        master.backend.snapshot(V, Epoch::new(0, 1), WallTime::default(), [2; 16], &Expired);
+    assert!(taken.expect_err("is discarded").to_string().contains("timed out"));
+    assert!(master.backend.open(V, [2; 16]).is_err());
+    master.take(3).expect("has changed");
+    let tree = master.backend.open(V, [3; 16]).expect("opens");
+    assert_eq!(tree.piece(b"file", 0, 16).expect("reads"), b"new");
+}
