@@ -287,12 +287,18 @@ impl Context {
         locked(&self.instances).iter().find(|i| i.volume == volume).cloned()
     }
 
+    /// Whether the volume's member may have been replaced while this agent was down. No voter would say so.
+    pub(crate) fn may_be_replaced(&self, volume: VolumeId) -> bool {
+        !self.masters.has_caught_up.load(std::sync::atomic::Ordering::Relaxed)
+            && super::state::ensembles::votes_alone(&self.map_view(), volume)
+    }
+
     /// The ready instances under leases that hold.
     fn serving(&self) -> HashMap<ServiceId, Serving> {
         locked(&self.instances)
             .iter()
             .filter(|i| self.readiness.has(i.service, i.epoch))
-            .filter(|i| self.holds(i.volume) == Some(i.epoch))
+            .filter(|i| self.holds(i.volume) == Some(i.epoch) && !self.may_be_replaced(i.volume))
             .map(|i| (i.service, Serving { address: i.address, epoch: i.epoch }))
             .collect()
     }

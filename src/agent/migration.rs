@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 pub(crate) mod connections;
+mod depose;
 pub(crate) mod estimate;
 pub(crate) mod evacuate;
 mod prepare;
@@ -388,7 +389,9 @@ async fn until_announced(cx: &Context, plan: &Move, led: Epoch) -> Option<StoreI
         if cx.serves(plan.volume.id).is_some() {
             return Some(cx.me);
         }
-        let placement = cx.placement(plan.volume.id);
+        // A member's master announces itself before the member starts.
+        let is_member = crate::agent::state::ensembles::votes_alone(&cx.map_view(), plan.volume.id);
+        let placement = cx.placement(plan.volume.id).filter(|_| !is_member);
         if let Some(placement) = placement.filter(|it| it.epoch > led && it.holder != cx.me) {
             return Some(placement.holder);
         }

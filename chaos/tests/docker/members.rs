@@ -36,7 +36,7 @@ async fn check(fleet: &mut Fleet) -> Result<()> {
     let page = page.map_err(|failure| anyhow!("the published port fails: {failure}"))?;
     ensure!(page == "c\n", "the published port leads to {page:?}");
 
-    eventually("its lease has expired", || project.flocker(&replace)).await?;
+    eventually("it is replaced", || project.flocker(&replace)).await?;
     let expected = format!("index.html\n{kept}");
     eventually("it runs without data", || project.expect("b", "ls /data; hostname -i", &expected))
         .await

@@ -13,7 +13,7 @@ pub struct ReplaceRequest {
     pub service: Name,
     /// Whether it starts without data. Otherwise it starts on its newest replicated snapshot.
     pub empty: bool,
-    /// A node with a replica of its volume. Defaults to the one with the fewest other members.
+    /// Its new node, which needs a replica unless `empty` is set. Defaults to the one with the fewest other members.
     #[serde(default)]
     pub node: Option<Name>,
 }

@@ -118,6 +118,18 @@ impl Tunnel {
     /// # Errors
     /// If the stream fails or is malformed.
     pub async fn receive(&self, stream: &mut (dyn AsyncRead + Send + Unpin)) -> io::Result<()> {
+        self.receive_from(stream, |_| true).await
+    }
+
+    /// The same, but drops each packet whose source address `is_allowed` refuses.
+    ///
+    /// # Errors
+    /// If the stream fails or is malformed.
+    pub async fn receive_from(
+        &self,
+        stream: &mut (dyn AsyncRead + Send + Unpin),
+        is_allowed: impl Fn(Ipv4Addr) -> bool,
+    ) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(MAX_PACKET_BYTES);
@@ -125,7 +137,10 @@ impl Tunnel {
                 return Ok(());
             }
             while let Some(packet) = next_frame(&mut buffer)? {
-                self.deliver(&packet);
+                let addresses = packet.get(HEADER_BYTES..).and_then(packet::addresses);
+                if addresses.is_none_or(|[from, _]| is_allowed(from)) {
+                    self.deliver(&packet);
+                }
             }
         }
     }

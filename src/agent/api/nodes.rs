@@ -248,9 +248,11 @@ fn outcome<'a>(
                     rests.voters.len()
                 ));
             }
-            found
-                .means
-                .push(format!("volume {volume} loses a voter until another node replaces it"));
+            let effect = match rests.voters.len() {
+                1 => "has no master until a replica is promoted or its member is replaced",
+                _ => "loses a voter until another node replaces it",
+            };
+            found.means.push(format!("volume {volume} {effect}"));
         }
         if rests.copies.contains(&store) {
             let left = rests.copies.iter().filter(|copy| lives(**copy)).count();

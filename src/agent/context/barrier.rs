@@ -76,16 +76,27 @@ pub(crate) async fn catch_up(cx: &Context) {
     exchange(cx, reachable(cx)).await;
 }
 
-/// The barrier with all nodes, even suspected ones, before a command concludes that it has nothing to do.
-pub(crate) async fn require_current(cx: &Context) -> Result<(), ApiError> {
+/// The same. Returns whether at least half of all nodes took part, or are live and too old to.
+pub(crate) async fn reaches_half(cx: &Context) -> bool {
+    let answers = exchange(cx, reachable(cx)).await;
+    is_half(cx, &answers)
+}
+
+fn is_half(cx: &Context, answers: &BTreeMap<StoreId, Vec<Record>>) -> bool {
     let all = members(cx);
-    let answers = exchange(cx, all.clone()).await;
     let reached = all.iter().filter(|node| {
         **node == cx.me
             || answers.contains_key(*node)
             || (cx.is_live(**node) && lacks(cx, **node, Capability::Operations))
     });
-    let why = if reached.count() * 2 < all.len() {
+    reached.count() * 2 >= all.len()
+}
+
+/// The barrier with all nodes, even suspected ones, before a command concludes that it has nothing to do.
+pub(crate) async fn require_current(cx: &Context) -> Result<(), ApiError> {
+    let all = members(cx);
+    let answers = exchange(cx, all.clone()).await;
+    let why = if !is_half(cx, &answers) {
         "it cannot reach most nodes"
     } else if all.len() > 1 && !cx.map.has_room() {
         "its disk is full"

@@ -9,11 +9,13 @@ use flocker_base::{Epoch, Name, StoreId};
 use flocker_gossip::lease::{CampaignFailure, LeaseError, MOST_VOTERS};
 use flocker_gossip::model::{Placement, VolumeSpec, Voters};
 
+use super::depose;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::context::{Context, lookup};
 use crate::agent::rpc::{Reply, Request};
-use crate::agent::service::gate;
+use crate::agent::service::{gate, pairs};
 use crate::agent::state::gate::Intent;
+use crate::agent::volume::emptying;
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted};
 
 /// How long the answer may wait for the service to serve here.
@@ -58,6 +60,14 @@ pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<P
         None => None,
     };
     gate::check(cx, Intent::Promote, volume.id)?;
+    let last = depose::last_node(cx, &volume);
+    if last != cx.me && (voters.is_some() || !cx.is_live(last)) {
+        Box::pin(pairs::keep_replicas(cx, volume.id)).await?;
+    }
+    let voters = match voters {
+        None => Box::pin(depose::prepare(cx, &volume)).await?,
+        named => named,
+    };
     let forced = voters.is_some();
     tracing::warn!(
         volume = %name,
@@ -65,7 +75,10 @@ pub(crate) async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<P
         gone = ?request.gone,
         "promotion of this replica was requested"
     );
-    let outcome = Box::pin(cx.leases.promote(volume.id, voters.clone())).await;
+    let outcome = match (&voters, &request.gone) {
+        (Some(voters), None) => Box::pin(depose::force(cx, volume.id, voters)).await,
+        _ => Box::pin(cx.leases.promote(volume.id, voters.clone())).await,
+    };
     let epoch = outcome.map_err(|why| refused(cx, &request, &why))?;
     tell(cx, &request, epoch, forced);
     cx.wake.for_volume(volume.id);
@@ -100,7 +113,10 @@ fn has_copy(
     volume: &VolumeSpec,
     placement: Option<&Placement>,
 ) -> Result<(), ApiError> {
-    if cx.replicator.head(volume.id).is_some() || cx.holds(volume.id).is_some() {
+    if cx.replicator.head(volume.id).is_some()
+        || cx.holds(volume.id).is_some()
+        || emptying::is_requested(cx, volume.id)
+    {
         return Ok(());
     }
     let replicas = placement.map_or(&volume.birth.replicas, |p| &p.replicas);

@@ -1,20 +1,26 @@
-//! Replaces a member of an ensemble whose node is gone, from a replica of its volume.
+//! Replaces a member of an ensemble whose node is gone: without data, or from a replica of its volume.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flocker_base::Name;
+use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
-use flocker_gossip::model::ServiceSpec;
+use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 
-use super::{promote, start};
+use super::{depose, promote, start};
+use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
 use crate::agent::context::{Context, error, lookup, placement};
 use crate::agent::model::Decode as _;
+use crate::agent::placement::eligibility::{Host, Refusal, Role, eligible};
 use crate::agent::rpc::{AddedRequest, Reply};
 use crate::agent::state::annotations::START_EMPTY;
 use crate::agent::state::{ensembles, groups};
+use crate::agent::volume::emptying;
 use crate::api::{ApiError, ErrorCode, PromoteRequest, Promoted, ReplaceRequest};
+
+/// The most nodes that an error lists.
+const MAX_REFUSALS: usize = 5;
 
 /// One of a member's several volumes that another service mounts too, and that service. It may hold what the other
 /// members cannot restore, such as backups or certificates.
@@ -43,29 +49,8 @@ pub(crate) async fn run(
         ))
         .hint("use --from-snapshot, or first deploy the member with that mount read-only"));
     }
-    let unit = placement::unit(&view, volume);
-    let handover = ensembles::handover(&view, volume.id).map(|(led, to)| (led.next(), to));
-    let last = handover
-        .into_iter()
-        .chain(cx.masters.of(volume.id))
-        .max_by_key(|it| it.0)
-        .map_or(unit.master, |(_, node)| node);
-    if cx.is_live(last) {
-        return Err(usage(format!("{name} is on {}, which is up", cx.name_of(last)))
-            .hint(if handover.is_some() {
-            "if that node cannot start it, return it to its previous node: flocker volume promote"
-        } else {
-            "move it with its data: flocker move"
-        }));
-    }
-    let is_meant = |node: &_| {
-        cx.is_live(*node) && request.node.as_ref().is_none_or(|it| *it == cx.name_of(*node))
-    };
-    let order = placement::takeover_order(cx, volume.id);
-    let target = unit.replicas.into_iter().filter(is_meant).min_by_key(|it| order(*it)).ok_or_else(|| {
-        ApiError::new(ErrorCode::CannotPlace, format!("no such live node has a replica of volume {}", volume.name))
-            .hint("see flocker volume ls; without any replica, deploy a new member under another name")
-    })?;
+    require_lost(cx, name, &volume.spec)?;
+    let target = choose_target(cx, &request, &service, &volume.spec)?;
     if target != cx.me {
         request.node = Some(cx.name_of(target));
         return match call_peer(cx, target, &AddedRequest::Replace(request), promote::RPC_TIMEOUT)
@@ -82,16 +67,93 @@ pub(crate) async fn run(
         START_EMPTY.remove(&service.id)
     };
     cx.map.edit_annotated(&[], &[record]).map_err(|it| error::of_map(&it))?;
-    // Voters that were removed never return, so their quorum is not waited for.
-    let members = view.nodes().filter(|node| !node.removed).map(|node| node.store).collect();
-    let stranded = cx.placement(volume.id).filter(|placed| !placed.voters.is_quorum(&members));
-    let gone = stranded.map(|placed| cx.name_of(placed.holder));
-    let promoted =
-        promote::here(cx, PromoteRequest { volume: volume.name.clone(), node: None, gone }).await;
+    let promotion = PromoteRequest { volume: volume.name.clone(), node: None, gone: None };
+    let promoted = promote::here(cx, promotion).await;
     if promoted.is_err() {
-        cx.map
-            .edit_annotated(&[], &[START_EMPTY.remove(&service.id)])
-            .map_err(|it| error::of_map(&it))?;
+        emptying::cancel(cx, volume.id).map_err(|it| error::of_map(&it))?;
     }
     promoted
 }
+
+fn require_lost(cx: &Context, member: &Name, volume: &VolumeSpec) -> Result<(), ApiError> {
+    let last = depose::last_node(cx, volume);
+    if !cx.is_live(last) {
+        return Ok(());
+    }
+    let view = cx.map_view();
+    let node = cx.name_of(last);
+    let source = ensembles::handover(&view, volume.id).and(placement::master_of(&view, volume.id));
+    let hint = match source {
+        Some(source) if !cx.is_live(source) => format!(
+            "its move was interrupted, and {node} has all its data: flocker volume promote {} \
+             --node {node} --force --gone {}",
+            volume.name,
+            cx.name_of(source)
+        ),
+        Some(_) => {
+            "if that node cannot start it, return it to its previous node: flocker volume promote"
+                .to_owned()
+        }
+        None => "move it with its data: flocker move".to_owned(),
+    };
+    Err(ApiError::new(ErrorCode::Usage, format!("{member} is on {node}, which is up")).hint(hint))
+}
+
+/// A volume in the member's group that `--empty` keeps, because the member does not write to it.
+fn kept_part<'a>(view: &'a MapView, member: &ServiceSpec) -> Option<&'a Name> {
+    let is_own = |part: &Name| groups::mounted_by(member).any(|mount| mount == (part, false));
+    let all =
+        view.services_with(member.volume_id()?).flat_map(|service| groups::mounted_by(service));
+    all.map(|(part, _)| part).find(|part| !is_own(part))
+}
+
+/// Keeping the members apart matters more than a replica, unless data is needed from that.
+fn choose_target(
+    cx: &Context,
+    request: &ReplaceRequest,
+    member: &ServiceSpec,
+    volume: &VolumeSpec,
+) -> Result<StoreId, ApiError> {
+    let view = cx.map_view();
+    let unit = placement::unit(&view, volume);
+    let cluster = placement::cluster(cx, |id| id == volume.id);
+    let needs = cluster.needs(&unit);
+    let kept = kept_part(&view, member);
+    let check = |host: &Host| match eligible(host, &needs, Role::Service) {
+        _ if !cx.is_live(host.store()) => Err("is down".to_owned()),
+        _ if unit.replicas.contains(&host.store()) => Ok(()),
+        _ if !request.empty || kept.is_some() => {
+            Err(format!("has no replica of volume {}", volume.name))
+        }
+        Ok(()) | Err(Refusal::Marked(_) | Refusal::NoRoom(..)) => Ok(()),
+        Err(refusal) => Err(refusal.to_string()),
+    };
+    let meant = cluster
+        .hosts
+        .iter()
+        .filter(|host| request.node.as_ref().is_none_or(|node| *node == host.name));
+    let order = placement::takeover_order(cx, volume.id);
+    // Release 0.3 cannot take a volume from its only voter.
+    let rank = |node: &StoreId| {
+        (lacks(cx, *node, Capability::Operations), order(*node), !unit.replicas.contains(node))
+    };
+    let able = meant.clone().filter(|host| check(host).is_ok());
+    if let Some(best) = able.map(Host::store).min_by_key(rank) {
+        return Ok(best);
+    }
+    let refusals = meant.filter_map(|host| Some(format!("{} {}", host.name, check(host).err()?)));
+    let why = refusals.take(MAX_REFUSALS).reduce(|all, one| format!("{all}; {one}"));
+    let why = why.unwrap_or_else(|| "there is no such node".to_owned());
+    let hint = match kept {
+        Some(part) => format!(
+            "volume {part} must come from a replica; without any, deploy a new member under another name"
+        ),
+        None if request.empty => "see flocker node ls".to_owned(),
+        None => "see flocker volume ls; --empty needs no replica".to_owned(),
+    };
+    let text = format!("cannot replace {}: {why}", member.name);
+    Err(ApiError::new(ErrorCode::CannotPlace, text).hint(hint))
+}
+
+#[cfg(test)]
+mod tests;

@@ -9,7 +9,7 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, ServiceId, StoreId};
 use flocker_gossip::membership::Liveness;
 use flocker_network::rules::Rules;
-use flocker_network::{Service, kernel};
+use flocker_network::{Endpoint, Service, kernel};
 use tokio::sync::Notify;
 
 use super::peers::Reporters;
@@ -18,6 +18,7 @@ use crate::agent::context::Context;
 use crate::agent::context::capabilities::Capability;
 use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::Networks;
+use crate::agent::state::generations::Owners;
 use crate::agent::state::instance::{Condition, Health};
 use crate::agent::state::isolation;
 use crate::agent::state::lifecycle::{Phase, one_off};
@@ -153,6 +154,7 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
             endpoints.push(endpoint);
         }
     }
+    shut_out_deposed(cx, &mut endpoints);
     services.values_mut().for_each(|it| it.is_unattached |= nodes.has_old);
     for endpoint in endpoints.iter().filter(|it| one_off::is_one_off(it.service)) {
         let of = services.iter().find(|(id, _)| one_off::belongs_to(endpoint.service, **id));
@@ -168,6 +170,25 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
         cx.network.wake();
         cx.network.directory.send_replace(Arc::new(next));
     }
+}
+
+/// After a forced promotion the previous instance may still run. It gets no packets, and its own are dropped.
+fn shut_out_deposed(cx: &Context, endpoints: &mut Vec<Endpoint>) {
+    let view = cx.map_view();
+    let range = cx.network.range();
+    let mut owners = Owners::default();
+    for placed in view.placements().filter(|placed| placed.epoch.generation > 0) {
+        for service in view.services_with(placed.volume) {
+            owners.learn(range.service_address(service.id), placed.epoch, placed.holder);
+        }
+    }
+    // A container's report can arrive before its master's announcement.
+    for endpoint in endpoints.iter().filter(|one| one.address == range.service_address(one.service))
+    {
+        owners.learn(endpoint.address, endpoint.epoch, endpoint.node);
+    }
+    endpoints.retain(|endpoint| !owners.is_deposed(endpoint.address, endpoint.epoch));
+    *locked(&cx.network.owners) = owners;
 }
 
 /// A one-off container is in its service's networks, but has none of its names.

@@ -8,6 +8,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{Incarnation, StoreId};
 use flocker_network::admission::Probe;
 use flocker_network::tunnel::{NextHop, Outbox};
@@ -54,7 +55,8 @@ pub(crate) async fn serve(
         }
         StreamKind::Packets => {
             let router = cx.network.router.borrow().clone().ok_or(io::ErrorKind::NetworkDown)?;
-            router.tunnel.receive(&mut stream).await
+            let is_allowed = |source| locked(&cx.network.owners).may_send(source, from);
+            router.tunnel.receive_from(&mut stream, is_allowed).await
         }
         _ => receive_reports(cx, from, stream).await,
     }

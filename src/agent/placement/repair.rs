@@ -79,6 +79,8 @@ pub(crate) struct Limits {
     pub(crate) replacement: Option<(StoreId, StoreId)>,
     /// The masters of the other volumes of its set or ensemble, which its replicas avoid.
     pub(crate) siblings: Vec<StoreId>,
+    /// Its master stays its only voter.
+    pub(crate) votes_alone: bool,
 }
 
 /// A change.
@@ -224,7 +226,7 @@ impl Mesh {
         if volume.replicas.iter().chain(volume.voters).any(|s| self.node(*s).is_none()) {
             return None;
         }
-        match (self.replicas(volume, limits), self.voters(volume)) {
+        match (self.replicas(volume, limits), self.voters(volume).filter(|_| !limits.votes_alone)) {
             (Some((mend, Due::Now)), _) | (_, Some((mend, Due::Now))) => Some((mend, Due::Now)),
             (copies, votes) => copies.or(votes),
         }

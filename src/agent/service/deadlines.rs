@@ -7,14 +7,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, Clock, Epoch, ServiceId, VolumeId};
+use flocker_base::{BootTime, Clock, Epoch, VolumeId};
 use flocker_gossip::lease::{LeaseConfig, Leases};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::config::UpOptions;
 use crate::agent::context::Context;
-use crate::agent::model::Decode as _;
 use crate::agent::node::control_plane::ControlPlane;
 use crate::agent::node::platform::Platform;
 use crate::agent::node::state_dir::{StateDir, engine_config};
@@ -25,17 +23,12 @@ use crate::engine::process::ProcessEngine;
 use crate::engine::{Engine, Launch, LaunchGate, ProcessGroup};
 use crate::guard::{ClientConfig, Guard, GuardError, Protected};
 use crate::supervisor::Supervisor;
-use crate::task::SpawnBoxed as _;
 
 /// Time between two looks at the leases.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// A service is not started under a lease that ends sooner than this: it would be frozen before
 /// it is up.
 const ROOM_TO_START: Duration = Duration::from_millis(300);
-/// How long a member of an ensemble may stay frozen. By then its peers may have elected another primary, and
-/// databases handle a crash more safely than a pause: a resumed Patroni can take the role back, without the new commits.
-const MEMBER_FROZEN_LIMIT: Duration = Duration::from_secs(10);
-const MEMBER_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The times of a lease that the guard works by.
 #[derive(Clone, Copy, Debug)]
@@ -154,22 +147,12 @@ pub(crate) async fn run(
     fencing: Fencing,
     stop: CancellationToken,
 ) -> Result<()> {
-    let (mut stale, mut next_check, mut kills) = (Vec::new(), cx.now(), JoinSet::new());
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
-        if cx.now() >= next_check
-            && let Ok(found) = stale_members(&cx, &guard).await
-        {
-            while kills.try_join_next().is_some() {}
-            for group in found.iter().filter(|it| !stale.contains(*it)) {
-                kills.spawn_boxed(kill_member(Arc::clone(&cx), group.service));
-            }
-            (stale, next_check) = (found, cx.now() + MEMBER_CHECK_EVERY);
-        }
-        match renewal(&cx, fencing, &stale).tell(&guard, &*cx.engine).await {
+        match renewal(&cx, fencing).tell(&guard, &*cx.engine).await {
             Ok(unmoved) => {
                 locked(&cx.admitted).retain(|service, _| !unmoved.contains(service));
                 for service in unmoved {
@@ -185,38 +168,15 @@ pub(crate) async fn run(
     }
 }
 
-/// The members that must not resume. The guard is asked, because they may have been frozen under an earlier agent.
-async fn stale_members(cx: &Context, guard: &Guard) -> Result<Vec<ProcessGroup>, GuardError> {
-    let held = guard.list().await?;
-    let (view, now) = (cx.map_view(), cx.now());
-    Ok(held
-        .into_iter()
-        .filter(|(it, _)| now.saturating_since(it.freeze_at) >= MEMBER_FROZEN_LIMIT)
-        .map(|(it, _)| it.group)
-        .filter(|it| view.service(&it.service).is_some_and(|it| it.options().ensemble().is_some()))
-        .collect())
-}
-
-/// If this fails, the guard kills it at its own limit.
-async fn kill_member(cx: Arc<Context>, service: ServiceId) {
-    tracing::warn!(%service, "killing a member that has been frozen for too long to resume");
-    if let Err(error) = cx.engine.kill(service).await {
-        tracing::warn!(%service, %error, "cannot kill a frozen member");
-    }
-}
-
 /// Until when what runs or is being started here may run, by the leases as they are now.
-fn renewal(cx: &Context, fencing: Fencing, stale: &[ProcessGroup]) -> Renewal {
+fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
     let now = cx.now();
     let instances = locked(&cx.instances);
     let mut admitted = locked(&cx.admitted);
     admitted.retain(|service, _| instances.iter().all(|i| i.service != *service));
     let starting =
         admitted.iter().map(|(service, (volume, epoch))| (*service, *volume, *epoch, None));
-    let running = instances
-        .iter()
-        .filter(|i| stale.iter().all(|it| it.leader != i.pid))
-        .map(|i| (i.service, i.volume, i.epoch, i.to_resume));
+    let running = instances.iter().map(|i| (i.service, i.volume, i.epoch, i.to_resume));
     let mut renewal = Renewal::default();
     for (service, volume, epoch, stop) in running.chain(starting) {
         let Some(until) = lease_end(&cx.leases, volume, epoch, now) else { continue };

@@ -16,6 +16,7 @@ mod tests;
 use super::backups;
 use super::images::ImageReport;
 use super::lifecycle::schedule;
+use super::mirrors;
 use super::notifications::{Failure, Receiver};
 use super::operation_records::{self, Verdict};
 use super::releases::Release;
@@ -64,6 +65,8 @@ table! {
     /// Each source has its own key, so that the order of two handovers does not depend on clocks.
     HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
         "an interrupted move of the member is not resumed";
+    /// The round of generations in which a node has last set out to replace the volume's member.
+    REPLACEMENT_ROUND: "replacement-round/" (VolumeId, StoreId) => u16, TEXT, IGNORED;
     /// The id of the node on which a replaced member must start without data.
     START_EMPTY: "start-empty/" ServiceId => [u8; 16], BYTES,
         "the member keeps its data, and does not start until it is removed and deployed again";
@@ -73,6 +76,7 @@ table! {
     LOCAL_DATA: "local-data/" (ServiceId, StoreId) => String, TEXT, IGNORED;
     /// All places with a container's files, separated by NUL.
     LOCAL_FILES: "local-files/" (ServiceId, StoreId) => String, TEXT, IGNORED;
+    MIRROR: "mirror/" mirrors::Key => mirrors::Published, JSON, "the volume's master replaces it";
     /// The cluster's range, if that is not the default.
     NETWORK_RANGE: "network/range" () => Range, TEXT,
         "each node keeps its range until 'flocker network range' sets one";
@@ -86,6 +90,8 @@ table! {
         "the operation is not resumed";
     /// It applies while the slot has the record with this id.
     OPERATION_VERDICT: "operation-verdict/" (StoreId, u32) => (u64, Verdict), JSON, IGNORED;
+    /// Whether a read replica has accepted writes since its last start.
+    PROMOTED_REPLICA: "promoted-replica/" ServiceId => bool, TEXT, IGNORED;
     PROJECT: "project/" Name => History, JSON,
         "the project cannot be deployed, because its volumes could be mistaken";
     /// By project, and by author and slot. `None` is a free slot.

@@ -2,7 +2,7 @@
 
 use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::map::{Annotation, MapView};
-use flocker_gossip::model::ServiceSpec;
+use flocker_gossip::model::{Failover, ServiceSpec};
 
 use super::lifecycle::{self, Phase, named};
 use crate::agent::deploy::project::unit;
@@ -39,6 +39,12 @@ pub(crate) fn was_setup(view: &MapView, service: &ServiceSpec) -> bool {
 /// The member of an ensemble that uses this volume.
 pub(crate) fn member_with(view: &MapView, volume: VolumeId) -> Option<&ServiceSpec> {
     view.services_with(volume).map(|it| &it.spec).find(|it| it.options().ensemble().is_some())
+}
+
+/// Whether the volume's master is to be its only voter: it is a member's, and never fails over.
+pub(crate) fn votes_alone(view: &MapView, volume: VolumeId) -> bool {
+    view.volume(&volume).is_some_and(|listed| listed.policy.failover == Failover::Manual)
+        && member_with(view, volume).is_some()
 }
 
 /// Stored before a member's lease is released. From then on only the target may run it, whoever restarts.

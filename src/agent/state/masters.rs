@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, StoreId, VolumeId};
@@ -11,6 +12,8 @@ use flocker_base::{Epoch, StoreId, VolumeId};
 #[derive(Debug, Default)]
 pub(crate) struct Masters {
     known: Mutex<HashMap<VolumeId, (Epoch, StoreId)>>,
+    /// Whether this agent has asked its peers what happened before it started.
+    pub(crate) has_caught_up: AtomicBool,
 }
 
 impl Masters {

@@ -22,6 +22,7 @@ use flocker_proxy::BackendNetwork;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
+use super::generations::Owners;
 use super::isolation;
 use super::lifecycle::one_off::is_one_off;
 use crate::agent::node::state_dir::StateDir;
@@ -105,6 +106,7 @@ pub(crate) struct NetworkState {
     /// The shims of the containers in the last attempt to install rules, and its failure.
     pub(crate) installed: watch::Sender<(Vec<u32>, Option<String>)>,
     pub(crate) primaries: Mutex<Vec<Primary>>,
+    pub(crate) owners: Mutex<Owners>,
     pub(crate) has_old_nodes: AtomicBool,
     pub(crate) woken: Notify,
 }
@@ -122,6 +124,7 @@ impl NetworkState {
             peers: watch::Sender::default(),
             installed: watch::Sender::default(),
             primaries: Mutex::default(),
+            owners: Mutex::default(),
             has_old_nodes: AtomicBool::new(true),
             woken: Notify::new(),
         })

@@ -28,12 +28,13 @@ use super::queue::{Next, WorkQueue};
 use super::reconcile::{Lease, Step, Tries, next_step};
 use super::repair::{self, RepairPlanner};
 use super::triggers::Triggers;
-use super::{election_events, executor, services};
-use crate::agent::context::Context;
+use super::{election_events, executor, services, sole_voter};
 use crate::agent::context::error::StepError;
 use crate::agent::context::takeover::abstains;
+use crate::agent::context::{Context, barrier};
 use crate::agent::placement::repair::Repair;
 use crate::agent::service::monitor::Monitors;
+use crate::agent::state::ensembles::votes_alone;
 use crate::agent::state::instance::Retry;
 use crate::agent::state::instance::limits::WITH_VOLUME;
 use crate::agent::state::locks::StepGuard;
@@ -41,6 +42,8 @@ use crate::task::SpawnBoxed as _;
 
 /// The longest time between two passes when nothing wakes the loop.
 const PASS_EVERY: Duration = Duration::from_millis(250);
+/// The longest that members wait for news of their replacement after the agent has started.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The wait after a copy that is not wanted here could not be discarded. It takes little but room, and
 /// what keeps it changes seldom.
@@ -111,10 +114,15 @@ pub(crate) async fn run(
     state.cx.replicator.set_duties(Vec::new());
     let mut map = state.cx.map.watch();
     let mut exits = state.cx.engine.exits();
+    let mut catching_up = catch_up(Arc::clone(&state.cx)).boxed().fuse();
     loop {
         state.look().await;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
+            () = &mut catching_up => {
+                state.cx.masters.has_caught_up.store(true, Relaxed);
+                state.queue.concern_all();
+            }
             () = wake.woken() => {}
             () = leases.changed() => {}
             () = tokio::time::sleep(PASS_EVERY) => {}
@@ -129,6 +137,13 @@ pub(crate) async fn run(
         while let Some(done) = state.steps.try_join_next() {
             state.finished(done?);
         }
+    }
+}
+
+/// Brings the map up to date, if this node has a member.
+async fn catch_up(cx: Arc<Context>) {
+    if cx.promoted.volumes().into_iter().any(|volume| cx.may_be_replaced(volume)) {
+        let _in_time = tokio::time::timeout(CATCH_UP_TIMEOUT, barrier::catch_up(&cx)).await;
     }
 }
 
@@ -278,15 +293,9 @@ impl Controller {
         let tries = self.tries(spec.id);
         let lease = cx.lease(spec.id);
         let observed = observe(&cx, spec, placement.as_ref(), service, lease.as_ref(), tries);
-        match foreseen(&observed) {
-            Some(epoch) if self.foreseen.insert(spec.id, epoch) != Some(epoch) => {
-                // The engine goes on with it by itself.
-                drop(services::prepare(&self.cx, spec.id, epoch).now_or_never());
-            }
-            Some(_) => {}
-            None => drop(self.foreseen.remove(&spec.id)),
-        }
-        let step = next_step(&observed);
+        self.prepare_takeover(spec.id, foreseen(&observed));
+        let is_member = votes_alone(&cx.map_view(), spec.id);
+        let step = if is_member { sole_voter::next_step(&observed) } else { next_step(&observed) };
         let fetch = cx.elections().of(spec.id).behind;
         let crashed = selected.wanted.as_ref().map_or(BootTime::ZERO, |it| self.start_at(it));
         match step {
@@ -295,6 +304,7 @@ impl Controller {
             Step::AwaitReady => {}
             // It was stopped for that.
             Step::Start { .. } if self.cx.shutting_down.load(Relaxed) => return Next::Event,
+            Step::Start { .. } if cx.may_be_replaced(spec.id) => return Next::Event,
             Step::Start { .. } if cx.now() < crashed => return Next::At(crashed),
             Step::Rest => {
                 // A campaign that lacks a fresher copy goes on once it is fetched.
@@ -344,6 +354,18 @@ impl Controller {
             }
         }
         Next::Event
+    }
+
+    /// Prepares the volume's services once for the epoch under which this node expects to take it over.
+    fn prepare_takeover(&mut self, volume: VolumeId, expected: Option<Epoch>) {
+        match expected {
+            Some(epoch) if self.foreseen.insert(volume, epoch) != Some(epoch) => {
+                // The engine goes on with it by itself.
+                drop(services::prepare(&self.cx, volume, epoch).now_or_never());
+            }
+            Some(_) => {}
+            None => drop(self.foreseen.remove(&volume)),
+        }
     }
 
     fn tries(&self, volume: VolumeId) -> Tries {

@@ -10,7 +10,9 @@ use flocker_gossip::model::VoterConfig;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
+use super::emptying;
 use crate::agent::context::Context;
+use crate::agent::context::error::of_map;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::rpc_client::{call_peer, condition_of};
 use crate::agent::context::takeover::{own_condition, refusal, volume_condition};
@@ -40,6 +42,10 @@ pub(crate) async fn answer(
     master: StoreId,
     volume: VolumeId,
 ) -> Result<(), ApiError> {
+    if cx.holds(volume).is_none() {
+        // A member that moves here must keep its data.
+        emptying::cancel(cx, volume).map_err(|error| of_map(&error))?;
+    }
     let voters = cx.placement(volume).map(|placement| placement.voters);
     let votes = match &voters {
         Some(voters) => reachable_voters(cx, voters, master).await,

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use flocker_base::{Name, VolumeId};
+use flocker_base::{Name, ServiceId, VolumeId};
+use flocker_gossip::map::MapError;
 use flocker_gossip::model::ServiceSpec;
 
 use crate::agent::context::Context;
@@ -14,6 +15,23 @@ use crate::agent::state::gate::{Permit, Unconditional};
 use crate::agent::state::groups;
 use crate::engine::layout;
 use crate::task::spawn_blocking;
+
+/// The member of this volume that is to start empty on this node.
+fn requested(cx: &Context, volume: VolumeId) -> Option<ServiceId> {
+    let view = cx.map_view();
+    let mut services = view.services_with(volume).map(|service| service.id);
+    services.find(|service| START_EMPTY.readable(&view, service) == Some(*cx.me.as_bytes()))
+}
+
+pub(crate) fn is_requested(cx: &Context, volume: VolumeId) -> bool {
+    requested(cx, volume).is_some()
+}
+
+/// Withdraws the request of a replacement that has failed or was interrupted.
+pub(crate) fn cancel(cx: &Context, volume: VolumeId) -> Result<(), MapError> {
+    let Some(service) = requested(cx, volume) else { return Ok(()) };
+    cx.map.edit_annotated(&[], &[START_EMPTY.remove(&service)])
+}
 
 /// A request for another node is stale, because the member has started elsewhere since.
 pub(super) async fn if_requested(

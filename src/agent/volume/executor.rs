@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
+use flocker_gossip::lease::LeaseError;
 use flocker_gossip::model::VolumeSpec;
-use flocker_replicate::{BackendError, Keep};
+use flocker_replicate::{Backend, BackendError, Guid, Keep};
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
-use super::{handover, replica_gc, services, staging, storage};
+use super::{emptying, handover, replica_gc, services, staging, storage};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
@@ -26,6 +27,8 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(10);
 const STREAM_CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a change of voters keeps other steps of its volume waiting.
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause while an earlier change of voters is unfinished.
+const VOTER_CHANGE_RETRY: Duration = Duration::from_millis(50);
 
 /// Runs one step. `service` is the one that it was chosen for.
 pub(crate) async fn run(
@@ -67,10 +70,14 @@ pub(crate) async fn run(
 /// A volume with one voter is stopped by that voter's death: the vote follows the master.
 async fn take_vote(cx: &Context, volume: &VolumeSpec) -> Result<(), StepError> {
     let change = cx.leases.change_voters(volume.id, [cx.me].into());
-    // It goes on by itself, and the volume is not to wait for it.
-    if let Ok(changed) = tokio::time::timeout(VOTER_CHANGE_TIMEOUT, change).await {
-        let version = changed?.version;
-        tracing::info!(volume = %volume.name, ?version, "this node is now a voter for the volume");
+    match tokio::time::timeout(VOTER_CHANGE_TIMEOUT, change).await {
+        Ok(Err(LeaseError::ChangeInProgress(_))) => tokio::time::sleep(VOTER_CHANGE_RETRY).await,
+        Ok(changed) => {
+            let version = changed?.version;
+            tracing::info!(volume = %volume.name, ?version, "this node is now the volume's only voter");
+        }
+        // It goes on by itself, and the volume is not to wait for it.
+        Err(_late) => {}
     }
     Ok(())
 }
@@ -88,13 +95,23 @@ async fn keep_unreplicated(
         guid: cx.guid(),
     };
     let (backend, id) = (Arc::clone(&cx.backend), volume.id);
-    let kept =
-        spawn_blocking(
-            move || {
-                if backend.exists(id)? { backend.demote(id, &keep) } else { Ok(None) }
-            },
-        )
-        .await??;
+    let is_replaced = ensembles::member_with(&cx.map_view(), id).is_some()
+        && cx.masters.of(id).is_some_and(|(newest, _)| newest.generation > epoch.generation);
+    // The news may have come ahead of the map.
+    let expects_stream = cx
+        .placement(id)
+        .is_some_and(|placed| placed.epoch > epoch && placed.replicas.contains(&cx.me));
+    let guid = cx.guid();
+    let kept = spawn_blocking(move || {
+        if !backend.exists(id)? {
+            return Ok(None);
+        }
+        if is_replaced && !expects_stream {
+            ensure_branch(&*backend, id, &keep, guid)?;
+        }
+        backend.demote(id, &keep)
+    })
+    .await??;
     if let Some(branch) = kept {
         tracing::warn!(
             volume = %volume.name,
@@ -105,6 +122,27 @@ async fn keep_unreplicated(
     cx.promoted.clear(volume.id)?;
     cx.replicator.refresh(volume.id).await?;
     Ok(())
+}
+
+/// A replaced member goes on taking snapshots. The new master's next stream would turn those into a branch, but
+/// none comes to a node that is no longer a replica. Blocks.
+fn ensure_branch(
+    backend: &dyn Backend,
+    volume: VolumeId,
+    keep: &Keep,
+    guid: Guid,
+) -> Result<(), BackendError> {
+    if backend.live(volume)?.is_none()
+        || backend.branches(volume)?.iter().any(|branch| branch.name == keep.name)
+        || backend.branch(volume, keep)?.is_some()
+    {
+        return Ok(());
+    }
+    // This changes no file, and keeps the present state as a branch.
+    match backend.list(volume)?.last() {
+        Some(newest) => backend.rollback(volume, newest.guid, guid, keep).map(drop),
+        None => Ok(()),
+    }
 }
 
 /// Ends what runs with a volume whose disk is dead. What waits for that disk does not die before it answers, but
@@ -162,7 +200,8 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     let knows_nothing = former.is_none() && cx.replicator.head(volume).is_none();
     let backend = Arc::clone(&cx.backend);
     let is_there = spawn_blocking(move || backend.exists(volume)).await??;
-    if (knows_nothing || !is_there) && cx.placement(volume).is_some() {
+    let needs_data = cx.placement(volume).is_some() && !emptying::is_requested(cx, volume);
+    if (knows_nothing || !is_there) && needs_data {
         // It was given up meanwhile, or somebody removed it by hand: an empty folder must not take the place
         // of what others hold, nor stand for election with what it had.
         cx.replicator.refresh(volume).await?;

@@ -150,7 +150,7 @@ pub enum Step {
     Kill(KillReason),
     /// Stop the service in good order: its owner removed it, or wants it otherwise.
     Stop,
-    /// Make this node the volume's voter: it has but one, and that is another.
+    /// Make this node the volume's only voter.
     TakeVote,
     /// Keep what is here and not on the new master's line as a branch, and become a replica.
     KeepTail {

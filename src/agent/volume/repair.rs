@@ -21,6 +21,7 @@ use crate::agent::context::takeover::peer_can_take_over;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::repair::{Due, Kept, Limits, Mesh, Repair};
 use crate::agent::state::balance::Replacement;
+use crate::agent::state::ensembles;
 use crate::agent::takeover::{Freshness, Occasion};
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
@@ -53,6 +54,7 @@ struct Seen {
     placed: (Epoch, u64),
     whole: Vec<StoreId>,
     wanted: (u8, u8),
+    votes_alone: bool,
 }
 
 impl RepairPlanner {
@@ -108,12 +110,10 @@ impl RepairPlanner {
         if lease.config.joint.is_some() || lease.config != placement.voters {
             return None;
         }
-        let whole: Vec<StoreId> =
-            cx.replicator.progress().borrow().get(&spec.id).map_or_else(Vec::new, |progress| {
-                let replicas = progress.replicas.iter();
-                replicas.filter(|(s, r)| can_take_over(cx, spec, **s, r)).map(|(s, _)| *s).collect()
-            });
+        let whole = complete_replicas(cx, spec);
+        let votes_alone = ensembles::votes_alone(&cx.map_view(), spec.id);
         let seen = Seen {
+            votes_alone,
             mesh: mesh.stamp(),
             replacement: self.replacement.filter(|it| it.volume == spec.id),
             rules: volume_rules(&cx.map_view(), spec.id),
@@ -140,8 +140,8 @@ impl RepairPlanner {
         };
         let replacement = seen.replacement.map(|it| (it.from, it.to));
         let siblings = sibling_masters(&cx.map_view(), spec.id);
-        let limits =
-            Limits { volume: Some(spec.id), rules: seen.rules.clone(), replacement, siblings };
+        let rules = seen.rules.clone();
+        let limits = Limits { volume: Some(spec.id), rules, replacement, siblings, votes_alone };
         let Some((change, due)) = mesh.next_change(&kept, &limits) else {
             self.wanted.remove(&spec.id);
             let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;
@@ -168,6 +168,13 @@ impl RepairPlanner {
         }
         Some((epoch, change))
     }
+}
+
+fn complete_replicas(cx: &Context, spec: &VolumeSpec) -> Vec<StoreId> {
+    cx.replicator.progress().borrow().get(&spec.id).map_or_else(Vec::new, |progress| {
+        let replicas = progress.replicas.iter();
+        replicas.filter(|(s, r)| can_take_over(cx, spec, **s, r)).map(|(s, _)| *s).collect()
+    })
 }
 
 /// Whether a replica could take over, whatever the failover policy: an operator may promote it.

@@ -12,7 +12,7 @@ const fn store(n: u8) -> StoreId {
     StoreId::from_bytes([n; 16])
 }
 
-fn volume() -> VolumeSpec {
+pub(crate) fn volume() -> VolumeSpec {
     let replicas = vec![store(1), store(2), store(3)];
     VolumeSpec {
         id: VolumeId::new(WallTime::from_millis(1), [1; 10]),
@@ -22,7 +22,7 @@ fn volume() -> VolumeSpec {
     }
 }
 
-fn service(volume: &VolumeSpec) -> ServiceSpec {
+pub(crate) fn service(volume: &VolumeSpec) -> ServiceSpec {
     ServiceSpec {
         id: ServiceId::new(WallTime::from_millis(1), [2; 10]),
         name: Name::new("tally").expect("a name"),
@@ -40,7 +40,7 @@ fn service(volume: &VolumeSpec) -> ServiceSpec {
     }
 }
 
-fn placement(volume: &VolumeSpec, holder: StoreId, counter: u64) -> Placement {
+pub(crate) fn placement(volume: &VolumeSpec, holder: StoreId, counter: u64) -> Placement {
     Placement {
         volume: volume.id,
         epoch: Epoch::new(0, counter),
