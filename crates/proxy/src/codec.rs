@@ -2,6 +2,7 @@
 //! a route.
 
 pub(crate) mod client_hello;
+pub(crate) mod encryption;
 pub(crate) mod ftp;
 pub(crate) mod http_headers;
 pub(crate) mod imap;

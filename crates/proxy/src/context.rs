@@ -41,7 +41,7 @@ const LOG_LINES_PER_SECOND: u32 = 10;
 pub(crate) struct LoginTable {
     pub(crate) protocol: Protocol,
     names: HashMap<String, RouteEntry>,
-    certificates: Vec<Certificate>,
+    pub(crate) certificates: Vec<Certificate>,
     pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) ssh_key: Option<SshKey>,
 }

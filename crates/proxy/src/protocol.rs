@@ -5,7 +5,7 @@
 //! Each protocol has a module here for the conversation, and one in `codec` for its messages.
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -31,6 +31,7 @@ use crate::upstream::pool::Route;
 
 pub(crate) mod ftp;
 pub(crate) mod imap;
+mod inner_tls;
 pub(crate) mod lines;
 pub(crate) mod mysql;
 pub(crate) mod pop3;
@@ -92,8 +93,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
 pub(crate) struct State {
     postgres: postgres::Sessions,
     mysql: mysql::sessions::Sessions,
-    /// TLS for MySQL ports without a certificate, created at its first use.
-    self_signed: OnceLock<Option<Arc<ServerConfig>>>,
     /// How unknown SSH users are refused.
     unknown_users: ssh::UnknownUsers,
 }

@@ -17,6 +17,7 @@ use crate::context::Shared;
 use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
+use crate::protocol::session::monitor::{DRAIN_INTERVAL, Monitor, WAIT_INTERVAL};
 use crate::routing::table::{AcmeHost, DefaultRoute, Place, Publisher, RouteTable, host_key};
 use crate::service::activity::{ConnectionStatus, Work};
 use crate::service::barrier::Returning;
@@ -221,7 +222,8 @@ impl Proxy {
     ) -> (Drained, Unfinished) {
         let ends_sessions = self.shared.continuity.is_discontinued(service);
         let service = self.shared.remembered(service);
-        Box::pin(service.drain(Terms { deadline, is_sparing, ends_sessions })).await
+        let drain = Box::pin(service.drain(Terms { deadline, is_sparing, ends_sessions }));
+        Monitor::new(&self.shared, &service).during(DRAIN_INTERVAL, drain).await
     }
 
     /// Has the node of each database session try its login and read its state, so that [`Proxy::connections`] says
@@ -240,7 +242,8 @@ impl Proxy {
         {
             drop(tokio::time::timeout(limit, barrier.opened.cancelled()).await);
         }
-        let late = service.inspect(limit).await;
+        let mut monitor = Monitor::new(&self.shared, &service);
+        let (late, _) = tokio::join!(service.inspect(limit), monitor.refresh());
         if late.is_empty() { Ok(()) } else { Err(late) }
     }
 
@@ -295,10 +298,12 @@ impl Proxy {
         service: ServiceId,
         limit: Duration,
     ) -> Result<Settled, Vec<Work>> {
-        match self.shared.service_or_other(service) {
-            Some(service) => service.activities.settle(limit).await,
-            None => Ok(Settled::default()),
-        }
+        let Some(service) = self.shared.service_or_other(service) else {
+            return Ok(Settled::default());
+        };
+        let mut monitor = Monitor::new(&self.shared, &service);
+        monitor.refresh().await;
+        monitor.during(WAIT_INTERVAL, Box::pin(service.activities.settle(limit))).await
     }
 
     /// A service's requests, long transactions and file transfers in progress, the oldest first.

@@ -21,6 +21,7 @@ pub(crate) mod balancer;
 pub(crate) mod barrier;
 pub(crate) mod continuity;
 pub(crate) mod drain;
+pub(crate) mod encrypted;
 pub(crate) mod gate;
 pub(crate) mod mysql_greeting;
 pub(crate) mod orders;
@@ -30,7 +31,9 @@ pub(crate) mod scripts;
 pub(crate) mod sessions;
 pub(crate) mod settle;
 pub(crate) mod stats;
+mod status;
 mod transfer;
+pub(crate) mod valve;
 
 /// Between two looks whether all tunnels have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(1);

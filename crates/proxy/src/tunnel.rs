@@ -42,6 +42,7 @@ pub(crate) async fn run<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
+    tunnel.note_early(&early);
     let Tunnel { mut io, early: from_far, slot, route, instance: _, is_file, protocol, kind } =
         tunnel;
     let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
@@ -81,6 +82,9 @@ pub(crate) async fn run_plain(
     idle: Duration,
     shutdown: &CancellationToken,
 ) {
+    // Only `run` can hold an encrypted database connection in a drain.
+    tunnel.note_early(&early);
+    let is_encrypted = tunnel.slot.activity.encrypted.protocol().is_some();
     match tunnel {
         Tunnel {
             io: UpstreamIo::Backend(mut backend),
@@ -91,7 +95,7 @@ pub(crate) async fn run_plain(
             is_file,
             protocol,
             kind: Kind::Plain | Kind::Resumable(_),
-        } => {
+        } if !is_encrypted => {
             let (mut client, talk) = (client, DrainTracker::new(&slot, protocol));
             let carry = async {
                 backend.write_all(&early).await?;
@@ -209,7 +213,7 @@ where
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).await?;
-        if read == 0 {
+        if read == 0 || !talk.admit(speaker, &buffer[..read]).await {
             return to.shutdown().await;
         }
         let said = &buffer[..read];
@@ -246,6 +250,14 @@ pub(crate) enum Kind {
     Resumable(Resumable),
     /// The peer that has the client decides: see [`resumable::serve_peer`].
     ForPeer(Arc<crate::service::sessions::Sessions>),
+}
+
+impl Tunnel {
+    /// Looks for a database's encryption in what both sides have sent before the tunnel began.
+    fn note_early(&self, from_client: &[u8]) {
+        self.slot.activity.encrypted.note_server(&self.early);
+        self.slot.activity.encrypted.note_client(from_client);
+    }
 }
 
 impl std::fmt::Debug for Tunnel {

@@ -6,10 +6,20 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
+use flocker_gossip::model::ServiceSpec;
 use flocker_proxy::SessionPolicy;
+use futures_util::future::BoxFuture;
 use zeroize::Zeroizing;
 
 use super::Context;
+use super::lookup::remote_master;
+use super::rpc_client::query_peer;
+use crate::agent::rpc::AddedRequest;
+use crate::engine::exec::{Order, Output};
+use crate::manifest::SecretValue;
+
+const KEY_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_KEY_BYTES: usize = 16 * 1024;
 
 /// The policy of the current map.
 #[derive(Debug)]
@@ -50,6 +60,30 @@ pub(crate) async fn watch_stop<T>(
     (stopped, count)
 }
 
+/// Reads the key inside the local container, where no link leads to a file of the node.
+pub(crate) async fn read_mysql_key(
+    cx: &Context,
+    service: ServiceId,
+    directory: &str,
+) -> Option<SecretValue> {
+    let command = vec!["cat".to_owned(), "--".to_owned(), format!("{directory}/server-key.pem")];
+    let read = async {
+        let mut attached =
+            cx.engine.attach(service, &Order { command, terminal: None }).await.ok()?;
+        let mut key = Vec::new();
+        loop {
+            match attached.output.recv().await? {
+                Output::Out(bytes) if key.len() + bytes.len() <= MAX_KEY_BYTES => {
+                    key.extend_from_slice(&bytes)
+                }
+                Output::Ended(_) => return Some(SecretValue::new(key)),
+                _ => return None,
+            }
+        }
+    };
+    tokio::time::timeout(KEY_TIMEOUT, read).await.ok()?
+}
+
 /// Where a service's definition has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source<'a> {
@@ -67,6 +101,36 @@ const MYSQL: &[Account] = &[
     (&["MARIADB_USER", "MYSQL_USER"], None, &["MARIADB_PASSWORD", "MYSQL_PASSWORD"]),
 ];
 
+const fn accounts(protocol: Protocol) -> &'static [Account] {
+    match protocol {
+        Protocol::Postgres => POSTGRES,
+        Protocol::Mysql => MYSQL,
+        _ => &[],
+    }
+}
+
+/// A variable, or its `_FILE` form.
+fn source_of<'a>(environment: &'a BTreeMap<String, String>, name: &str) -> Option<Source<'a>> {
+    let set = |name: &str| environment.get(name).filter(|value| !value.is_empty());
+    let file = || set(&format!("{name}_FILE")).map(|path| Source::File(path));
+    set(name).map(|text| Source::Text(text)).or_else(file)
+}
+
+fn read_source(cx: &Context, spec: &ServiceSpec, source: Source<'_>) -> Option<Zeroizing<Vec<u8>>> {
+    let view = cx.map_view();
+    match source {
+        Source::Text(text) => Some(Zeroizing::new(text.as_bytes().to_vec())),
+        Source::File(path) => {
+            let name = &spec.secrets.iter().find(|secret| secret.target == path)?.secret;
+            let key = cx.certificate.sealing_key().ok()?;
+            let mut value = key.open(name, &view.secret(name)?.spec.sealed).ok()?;
+            // The images read the file with a shell, which drops them too.
+            while value.pop_if(|last| *last == b'\n').is_some() {}
+            Some(value)
+        }
+    }
+}
+
 /// The password that the well-known variables, or their `_FILE` forms, give this user.
 fn from_variables(
     environment: &BTreeMap<String, String>,
@@ -74,21 +138,12 @@ fn from_variables(
     user: &str,
     read: impl Fn(Source<'_>) -> Option<Zeroizing<Vec<u8>>>,
 ) -> Option<Zeroizing<Vec<u8>>> {
-    let source = |name: &&str| {
-        let set = |name: &str| environment.get(name).filter(|value| !value.is_empty());
-        let file = || set(&format!("{name}_FILE")).map(|path| Source::File(path));
-        set(name).map(|text| Source::Text(text)).or_else(file)
-    };
-    let accounts = match protocol {
-        Protocol::Postgres => POSTGRES,
-        Protocol::Mysql => MYSQL,
-        _ => &[],
-    };
+    let source = |name: &&str| source_of(environment, name);
     let is_user = |(names, default, _): &&Account| match names.iter().find_map(source) {
         Some(name) => read(name).is_some_and(|name| **name == *user.as_bytes()),
         None => *default == Some(user),
     };
-    let (_, _, passwords) = accounts.iter().find(is_user)?;
+    let (_, _, passwords) = accounts(protocol).iter().find(is_user)?;
     read(passwords.iter().find_map(source)?)
 }
 
@@ -109,21 +164,49 @@ impl SessionPolicy for Sessions {
         let cx = self.0.upgrade()?;
         let view = cx.map_view();
         let spec = &view.service(&service)?.spec;
-        let read = |source: Source<'_>| match source {
-            Source::Text(text) => Some(Zeroizing::new(text.as_bytes().to_vec())),
-            Source::File(path) => {
-                let name = &spec.secrets.iter().find(|secret| secret.target == path)?.secret;
-                let key = cx.certificate.sealing_key().ok()?;
-                let mut value = key.open(name, &view.secret(name)?.spec.sealed).ok()?;
-                // The images read the file with a shell, which drops them too.
-                while value.pop_if(|last| *last == b'\n').is_some() {}
-                Some(value)
-            }
-        };
+        let read = |source: Source<'_>| read_source(&cx, spec, source);
         match spec.engine.container()?.options.drain.password_files.get(user) {
             Some(path) => read(Source::File(path)),
             None => from_variables(&spec.environment, protocol, user, read),
         }
+    }
+
+    fn users(&self, service: ServiceId, protocol: Protocol) -> Vec<String> {
+        let Some(cx) = self.0.upgrade() else { return Vec::new() };
+        let view = cx.map_view();
+        let Some(spec) = view.service(&service).map(|it| &it.spec) else { return Vec::new() };
+        let mut users = Vec::new();
+        for (names, default, _) in accounts(protocol) {
+            let source = names.iter().find_map(|name| source_of(&spec.environment, name));
+            let name =
+                source.or(default.map(Source::Text)).and_then(|it| read_source(&cx, spec, it));
+            users.extend(name.map(|name| String::from_utf8_lossy(&name).into_owned()));
+        }
+        if let Some(container) = spec.engine.container() {
+            users.extend(container.options.drain.password_files.keys().cloned());
+        }
+        // An account without a known password may need none.
+        users.sort_by_cached_key(|user| self.password(service, protocol, user).is_none());
+        users
+    }
+
+    fn mysql_key(
+        &self,
+        service: ServiceId,
+        directory: String,
+    ) -> BoxFuture<'static, Option<Zeroizing<Vec<u8>>>> {
+        let known = self.0.upgrade().zip(self.volume(service));
+        Box::pin(async move {
+            let (cx, volume) = known?;
+            let key: Option<SecretValue> = match remote_master(&cx, volume) {
+                Some(master) => {
+                    let request = AddedRequest::MysqlKey { service, directory };
+                    query_peer(&cx, master, &request, KEY_TIMEOUT).await?
+                }
+                None => read_mysql_key(&cx, service, &directory).await,
+            };
+            Some(Zeroizing::new(key?.bytes().to_vec()))
+        })
     }
 }
 

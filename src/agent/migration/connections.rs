@@ -189,8 +189,16 @@ async fn await_drained(steps: &Steps<'_>, service: ServiceId) -> Result<Drained,
 
 fn refusal(cx: &Context, service: ServiceId, what: &str, waited: Duration) -> ApiError {
     let (name, seconds) = (name_of(cx, service), waited.as_secs());
+    let connections = cx.proxy.connections(service);
+    let hint = if connections.iter().any(|(it, _)| it.obstacle == Some(Obstacle::Unobservable)) {
+        "the server cannot be asked whether its encrypted sessions are in a transaction: give an \
+         administrator's password in x-flocker.password-files and leave carry-sessions on, or \
+         close them with 'flocker move --force'"
+    } else {
+        "try again when they have finished, or interrupt them with 'flocker move --force'"
+    };
     ApiError::new(ErrorCode::Busy, format!("{name} is still busy after {seconds} s: {what}"))
-        .hint("try again when they have finished, or interrupt them with 'flocker move --force'")
+        .hint(hint)
 }
 
 /// The oldest operations, in parentheses.
@@ -198,6 +206,9 @@ fn listed(work: &[Work]) -> String {
     let one = |Work { kind, client, detail, age, .. }: &Work| {
         let what = match kind {
             ConnectionKind::Http => format!("request \"{detail}\""),
+            ConnectionKind::Postgres | ConnectionKind::Mysql if detail.is_empty() => {
+                "database session".to_owned()
+            }
             ConnectionKind::Postgres => format!("PostgreSQL session of \"{detail}\""),
             ConnectionKind::Mysql => format!("MySQL session of \"{detail}\""),
             ConnectionKind::Redis => "Redis session".to_owned(),
@@ -334,6 +345,12 @@ const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) 
         (ConnectionKind::Stream, ..) => (Ended, "a WebSocket or an event stream"),
         (.., Some(Obstacle::Refused)) => {
             (Ended, "the server refuses its known password; the move needs --force")
+        }
+        (.., Some(Obstacle::Unobservable)) => {
+            (Ended, "encrypted, and the server cannot be asked about it; the move needs --force")
+        }
+        (_, false, Some(Obstacle::Encrypted)) => {
+            (Ended, "encrypted or compressed up to the server")
         }
         (_, true, None) => (Awaited, "a request or transaction is in progress; carried afterwards"),
         (_, true, Some(_)) => {

@@ -18,6 +18,7 @@ use crate::agent::catalog::inventory;
 use crate::agent::context::Context;
 use crate::agent::context::barrier;
 use crate::agent::context::lookup::require_master;
+use crate::agent::context::sessions::read_mysql_key;
 use crate::agent::context::takeover::own_condition;
 use crate::agent::diagnosis::reports::{own_findings, own_page};
 use crate::agent::maintenance::local_data;
@@ -27,7 +28,7 @@ use crate::agent::operations::deployment::{image_pins, project_images};
 use crate::agent::operations::{rollout, stats};
 use crate::agent::restore_point::participant;
 use crate::agent::rpc::{self, AddedRequest, Reply, Request};
-use crate::agent::service::{gate, images, progress, stateless, turns};
+use crate::agent::service::{gate, images, pairs, progress, stateless, turns};
 use crate::agent::snapshot::{members, operations, scrub, verify};
 use crate::agent::state::gate::Intent;
 use crate::agent::state::lifecycle::schedule::History;
@@ -104,6 +105,9 @@ impl Handler for RpcServer {
                     Either::Right(AddedRequest::Barrier(root)) => {
                         return rpc::encode(&barrier::answer(&cx, root).await);
                     }
+                    Either::Right(AddedRequest::MysqlKey { service, directory }) => {
+                        return rpc::encode(&read_mysql_key(&cx, service, &directory).await);
+                    }
                     Either::Right(AddedRequest::MeasureLocalData) => {
                         return rpc::encode(&local_data::refresh(&cx).await);
                     }
@@ -117,6 +121,12 @@ impl Handler for RpcServer {
                     Either::Right(AddedRequest::MayReplaceData { volume, takes_turn }) => {
                         let answer = gate::answer_ahead(&cx, volume, takes_turn).await;
                         answer.map_or_else(Reply::Refused, |()| Reply::Done)
+                    }
+                    Either::Right(AddedRequest::ReadReplica(volume, action)) => {
+                        return rpc::encode(&pairs::answer(&cx, volume, action).await);
+                    }
+                    Either::Right(AddedRequest::FromReplica(request)) => {
+                        started(crate::agent::operations::pairs::start(&cx, request))
                     }
                     Either::Right(AddedRequest::Replace(request)) => {
                         Box::pin(replace::run(&cx, request))

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::ReplaceRequest;
 use crate::manifest::SecretValue;
+use crate::transfer::pairs::{FromReplica, ReplicaState};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AddedRequest {
@@ -36,6 +37,27 @@ pub(crate) enum AddedRequest {
     RestorePoint(Guid, super::RoundStep),
     /// Answered with the receiver's claims and the root of its map, after a short wait for this root.
     Barrier(flocker_gossip::map::tree::Hash),
+    /// Answered with the TLS key that a MySQL server has generated in its data directory, if there is one.
+    MysqlKey { service: ServiceId, directory: String },
+    /// For the read replica with this volume. Answered with a `Result` of a [`ReplicaAnswer`].
+    ReadReplica(VolumeId, ReplicaAction),
+    /// Starts an operation, which [`super::Request::WatchOrder`] then follows.
+    FromReplica(FromReplica),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ReplicaAction {
+    State,
+    /// Has it save its data, and takes a snapshot.
+    Snapshot,
+    /// Prepares it for being stopped and copied.
+    Seal,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ReplicaAnswer {
+    pub(crate) state: ReplicaState,
+    pub(crate) snapshot: Option<Guid>,
 }
 
 /// Replaces members with their state in a snapshot, or removes them.
@@ -62,6 +84,12 @@ pub(crate) struct MemberState {
     pub(crate) is_waiting: bool,
     /// It has failed, and takes no connections with the definition of its pending update.
     pub(crate) is_crashing: bool,
+    /// It runs, but has not become healthy in the time that its start may take.
+    pub(crate) is_stalled: bool,
+    /// It is unhealthy, or keeps exiting.
+    pub(crate) is_failing: bool,
+    /// It is leaving, and has restarted so that another member becomes the primary.
+    pub(crate) has_stepped_down: bool,
     /// The ids of its pending update, and of one that was rolled back.
     pub(crate) pending: Option<u64>,
     pub(crate) failed: Option<u64>,

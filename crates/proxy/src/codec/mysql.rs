@@ -109,6 +109,12 @@ pub(crate) fn asked_for(payload: &[u8]) -> Option<&[u8]> {
     Some(text(&mut rest))
 }
 
+/// The two parts of the challenge in a greeting.
+pub(crate) fn challenge(mut greeting: &[u8]) -> Vec<u8> {
+    let _version = text(&mut greeting);
+    [4..12, 31..43].map(|part| greeting.get(part).unwrap_or_default()).concat()
+}
+
 /// Whether a client's answer to the greeting has a proof that is not empty.
 pub(crate) fn has_proof(login: &[u8]) -> bool {
     let mut rest = login.get(32..).unwrap_or_default();
@@ -181,11 +187,18 @@ impl Greeting {
         common
     }
 
-    /// Whether all these servers offer TLS and default to [`SHA2`], whose first login after a start needs it.
-    /// Other servers' clients may refuse a self-signed certificate, or lack TLS 1.2.
+    /// Whether all these servers have TLS by default. Other servers' clients may refuse a self-signed certificate, or
+    /// lack TLS 1.2.
     pub(crate) fn logins_need_tls(known: &[Arc<Self>]) -> bool {
-        !known.is_empty()
-            && known.iter().all(|one| one.plugin == SHA2 && one.capabilities & TLS != 0)
+        !known.is_empty() && known.iter().all(|one| one.has_default_tls())
+    }
+
+    /// Whether it offers TLS and is at least MySQL 8 or MariaDB 11.4, whose clients expect a self-signed certificate.
+    pub(crate) fn has_default_tls(&self) -> bool {
+        let numbers = self.version.trim_start_matches("5.5.5-").split('.');
+        let release = numbers.take(2).map(|number| number.parse().unwrap_or(0_u32));
+        let is_new_mariadb = self.version.contains("MariaDB") && release.ge([11, 4]);
+        self.capabilities & TLS != 0 && (self.plugin == SHA2 || is_new_mariadb)
     }
 
     /// The packet's content, with a challenge that is asked for nothing.
@@ -262,6 +275,25 @@ impl Answer {
 }
 
 impl Login {
+    /// For a session of the node's own.
+    pub(crate) fn of_node(user: &str) -> Self {
+        Self {
+            capabilities: NEEDED | SECURE_CONNECTION | LONG_PASSWORD,
+            extended: 0,
+            // 16 MiB and UTF-8.
+            wishes: [0, 0, 0, 1, 45],
+            user: user.into(),
+            database: Vec::new(),
+            attributes: Vec::new(),
+        }
+    }
+
+    /// Whether the client names itself as a dump program.
+    pub(crate) fn is_dump(&self) -> bool {
+        let names: [&[u8]; 2] = [b"program_name\x09mysqldump", b"program_name\x0cmariadb-dump"];
+        names.iter().any(|name| self.attributes.windows(name.len()).any(|it| it == *name))
+    }
+
     /// Whether all that was agreed with the client holds with this server.
     pub(crate) fn suits(&self, server: &Greeting) -> bool {
         let needed = self.capabilities & !(TLS | LONG_PASSWORD) | NEEDED;
@@ -358,6 +390,7 @@ mod tests {
             assert_eq!(shown.capabilities, server.capabilities & !NOT_OFFERED);
             assert_eq!((shown.extended, shown.charset), (server.extended, server.charset));
             let written = shown.write(300, b"12345678901234567890");
+            assert_eq!(challenge(&written), b"12345678901234567890");
             assert_eq!(Greeting::read(&written), Some(Greeting { thread: 300, ..shown }));
         }
     }
@@ -378,10 +411,14 @@ mod tests {
     }
 
     #[test]
-    fn logins_need_tls_only_if_every_server_is_mysql_8_with_tls() {
+    fn logins_need_tls_only_if_every_server_has_it_by_default() {
         let with =
             |bytes, capabilities| Arc::new(Greeting { capabilities, ..(*heard(bytes)).clone() });
-        assert!(Greeting::logins_need_tls(&[heard(MYSQL), heard(MYSQL)]));
+        for (release, expected) in [("11.3", false), ("11.4", true), ("12.0", true)] {
+            let version = format!("{release}.2-MariaDB");
+            let mariadb = Greeting { version, capabilities: TLS, ..(*heard(MARIADB)).clone() };
+            assert_eq!(Greeting::logins_need_tls(&[heard(MYSQL), Arc::new(mariadb)]), expected);
+        }
         for known in [vec![], vec![with(MYSQL, COMMON)], vec![heard(MYSQL), with(MARIADB, TLS)]] {
             assert!(!Greeting::logins_need_tls(&known), "{known:?}");
         }

@@ -7,7 +7,7 @@ use bytes::{BufMut as _, BytesMut};
 
 /// The codes that stand in the place of a version.
 pub(crate) const CANCEL: u32 = 80_877_102;
-const TLS: u32 = 80_877_103;
+pub(crate) const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 /// The longest first message that servers take.
 const MAX_OPENING: usize = 10_000;

@@ -11,14 +11,15 @@ use futures_util::future::select_ok;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use tokio::time::timeout;
+use tokio_util::either::Either;
 
 use self::sessions::Session;
-use super::{Backend, Client, names_of, session};
+use super::session::mysql::signature::{Leg, Signer};
+use super::{Backend, Client, inner_tls, names_of, session};
 use crate::codec::mysql::{self, Answer, Greeting, Login, SHA2, framed, packet};
-use crate::routing::certificate;
+use crate::routing::certificate::{self, Identity};
 use crate::service::Service;
 
-pub(crate) mod inner_tls;
 pub(crate) mod sessions;
 
 /// How long the first client waits for servers whose greeting is not known.
@@ -73,6 +74,7 @@ struct Met {
     waits: bool,
     /// Whether the client's last proof was not empty.
     needs_password: bool,
+    signer: Signer,
 }
 
 /// Greets a client, hears whom it wants and brings it to its server.
@@ -91,7 +93,11 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
         let (number, said) = caller.hear(framed).await?;
         match Answer::read(&said[4..], &greeting)? {
             Answer::Tls => caller = caller.secure_at_once(tls.clone()).await?,
-            Answer::Login(login) => return start(caller, &login, number, shown).await,
+            Answer::Login(login) => {
+                let certificate = presented(&caller).unwrap_or_default();
+                let leg = Leg { challenge: challenge.to_vec(), certificate };
+                return Box::pin(start(caller, &login, number, shown, leg)).await;
+            }
         }
     }
 }
@@ -111,7 +117,7 @@ async fn greeting(caller: &Client<'_>) -> (Greeting, Option<Arc<ServerConfig>>) 
     let mut greeting = Greeting::common(&known, known.len() == services.len());
     let mut tls = caller.listing.tls.clone();
     if tls.is_none() && Greeting::logins_need_tls(&known) {
-        tls = caller.state.self_signed.get_or_init(self_signed).clone();
+        tls = Identity::self_signed().map(|it| it.config);
     }
     if tls.is_some() {
         greeting.capabilities |= mysql::TLS;
@@ -119,9 +125,13 @@ async fn greeting(caller: &Client<'_>) -> (Greeting, Option<Arc<ServerConfig>>) 
     (greeting, tls)
 }
 
-fn self_signed() -> Option<Arc<ServerConfig>> {
-    let failed = |error| tracing::error!(%error, "cannot create a certificate for MySQL clients");
-    certificate::self_signed().map_err(failed).ok()
+/// The certificate that the client has seen.
+fn presented(caller: &Client<'_>) -> Option<Vec<u8>> {
+    let Either::Right(stream) = &caller.side.io else { return None };
+    match certificate::fitting(&caller.listing.certificates, stream.get_ref().1.server_name()) {
+        Some(configured) => Some(configured.own.to_vec()),
+        None => Some(Identity::self_signed()?.certificate.to_vec()),
+    }
 }
 
 /// Hears a server's greeting once, for all clients that wait for it: servers don't like to be left after it.
@@ -133,11 +143,11 @@ async fn listen(caller: &Client<'_>, service: &Arc<Service>) -> Result<(), Refus
     Ok(())
 }
 
-/// Reaches a server and hears its greeting.
+/// Reaches a server and hears its greeting and challenge.
 async fn meet(
     caller: &Client<'_>,
     service: &Arc<Service>,
-) -> Result<(Backend, Arc<Greeting>), Refusal> {
+) -> Result<(Backend, Arc<Greeting>, Vec<u8>), Refusal> {
     let reached = caller.reach(service).await?;
     let mut reached = reached.map_err(|answer| Refusal::for_now(answer.text))?;
     let limit = caller.shared.config.response_timeout;
@@ -152,7 +162,7 @@ async fn meet(
         Refusal::new(1043, "08S01", "the service's server sent an invalid MySQL greeting")
     })?;
     service.mysql.greeting.store(Some(Arc::clone(&greeting)));
-    Ok((reached, greeting))
+    Ok((reached, greeting, mysql::challenge(&said[4..])))
 }
 
 /// Finds the service that a client wants.
@@ -180,9 +190,9 @@ fn find(caller: &Client<'_>, login: &Login) -> Result<Arc<Service>, Refusal> {
 }
 
 /// Tells the client's server who wants in.
-async fn introduce(caller: &Client<'_>, login: &Login) -> Result<Met, Refusal> {
+async fn introduce(caller: &Client<'_>, login: &Login, client: Leg) -> Result<Met, Refusal> {
     let service = find(caller, login)?;
-    let (mut reached, greeting) = meet(caller, &service).await?;
+    let (mut reached, greeting, challenge) = meet(caller, &service).await?;
     if !login.suits(&greeting) {
         let text = "the service's server lacks capabilities that were advertised: try again, or \
             upgrade it";
@@ -190,10 +200,14 @@ async fn introduce(caller: &Client<'_>, login: &Login) -> Result<Met, Refusal> {
     }
     let is_within_tls = caller.origin.is_secure() && greeting.capabilities & mysql::TLS != 0;
     let mut number = 1;
+    let mut server = Leg { challenge, certificate: Vec::new() };
     if is_within_tls {
-        reached.side.say(&packet(number, &login.wish_for_tls())).await?;
-        let limit = caller.shared.config.header_timeout;
-        reached = timeout(limit, inner_tls::begin(reached)).await.map_err(io::Error::from)??;
+        let request = packet(number, &login.wish_for_tls());
+        let securing =
+            timeout(caller.shared.config.header_timeout, inner_tls::request(reached, &request));
+        let (secured, chain) = securing.await.map_err(io::Error::from)??;
+        reached = secured;
+        server.certificate = chain.first().map(|it| it.to_vec()).unwrap_or_default();
         number += 1;
     }
     reached.side.say(&packet(number, &login.introduction(is_within_tls))).await?;
@@ -207,19 +221,26 @@ async fn introduce(caller: &Client<'_>, login: &Login) -> Result<Met, Refusal> {
         plugin: Vec::new(),
         waits: false,
         needs_password: false,
+        signer: Signer { client, server },
     })
 }
 
-async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) -> io::Result<()> {
+async fn start(
+    mut caller: Client<'_>,
+    login: &Login,
+    number: u8,
+    shown: u32,
+    leg: Leg,
+) -> io::Result<()> {
     let number = number.wrapping_add(1);
-    let mut met = match introduce(&caller, login).await {
+    let mut met = match introduce(&caller, login, leg).await {
         Ok(met) => met,
         Err(refusal) => return caller.side.say(&refusal.packet(number)).await,
     };
     let (limit, shutdown) = (caller.shared.config.login_timeout, caller.shutdown);
     let ahead = number.wrapping_sub(met.number);
     let drained = session::login_deadline(&met.reached);
-    let proving = timeout(limit, prove(&mut caller, &mut met, ahead));
+    let proving = timeout(limit, prove(&mut caller, &mut met, login, ahead));
     let proven = tokio::select! {
         proven = proving => proven.map_err(io::Error::from).flatten(),
         () = drained => Err(io::ErrorKind::ConnectionAborted.into()),
@@ -250,7 +271,12 @@ async fn start(mut caller: Client<'_>, login: &Login, number: u8, shown: u32) ->
 
 /// Has the client answer what its server asks, until that lets it in or sends it away. The client's packets are
 /// `ahead` in number.
-async fn prove(caller: &mut Client<'_>, met: &mut Met, ahead: u8) -> io::Result<bool> {
+async fn prove(
+    caller: &mut Client<'_>,
+    met: &mut Met,
+    login: &Login,
+    ahead: u8,
+) -> io::Result<bool> {
     loop {
         tokio::select! {
             said = met.reached.side.next(framed) => {
@@ -277,7 +303,9 @@ async fn prove(caller: &mut Client<'_>, met: &mut Met, ahead: u8) -> io::Result<
                     // From the moment in which the client knows it is let in.
                     met.reached.slot.wait_for();
                 }
-                caller.side.say(&packet(shown, payload)).await?;
+                let owner = (&*caller.shared, &*met.service);
+                let reply = met.signer.translate(owner, &mut met.reached, login, payload).await?;
+                caller.side.say(&packet(shown, &reply)).await?;
                 match payload {
                     [0, ..] => return Ok(true),
                     [255, ..] => return Ok(false),

@@ -33,6 +33,7 @@ mod carry;
 mod driver;
 mod follow_ups;
 mod http;
+pub(crate) mod monitor;
 pub(super) mod mysql;
 pub(super) mod postgres;
 mod probe;

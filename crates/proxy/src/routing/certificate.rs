@@ -1,7 +1,7 @@
 //! A certificate and private key with which this node terminates TLS for a name. The key is never
 //! displayed.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flocker_base::Protocol;
 use rustls::client::verify_server_name;
@@ -22,7 +22,7 @@ pub const MAX_PEM_BYTES: usize = 256 * 1024;
 /// A certificate, the chain above it, and its key. Clones are the same one.
 #[derive(Clone)]
 pub struct Certificate {
-    own: CertificateDer<'static>,
+    pub(crate) own: CertificateDer<'static>,
     key: Arc<CertifiedKey>,
     pub(crate) config: Arc<ServerConfig>,
 }
@@ -33,10 +33,12 @@ struct Fitting(Vec<Certificate>);
 
 impl ResolvesServerCert for Fitting {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let asked = hello.server_name();
-        let fits = asked.and_then(|name| self.0.iter().find(|one| one.is_for(name)));
-        fits.or(self.0.first()).map(|one| Arc::clone(&one.key))
+        fitting(&self.0, hello.server_name()).map(|one| Arc::clone(&one.key))
     }
+}
+
+pub(crate) fn fitting<'a>(all: &'a [Certificate], name: Option<&str>) -> Option<&'a Certificate> {
+    name.and_then(|name| all.iter().find(|one| one.is_for(name))).or(all.first())
 }
 
 /// How TLS is ended for clients of protocols other than HTTP, who may ask for no name.
@@ -56,11 +58,37 @@ pub(crate) fn for_callers(
     Ok(Some(Arc::new(config)))
 }
 
-/// A TLS configuration with a new self-signed certificate, for clients that encrypt without verifying.
-pub(crate) fn self_signed() -> Result<Arc<ServerConfig>, Box<dyn std::error::Error>> {
-    let made = rcgen::generate_simple_self_signed(["flocker.invalid".to_owned()])?;
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    Ok(Arc::new(server()?.with_single_cert(vec![made.cert.der().clone()], key)?))
+/// A certificate that the node presents to MySQL clients in place of their server.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    pub(crate) certificate: CertificateDer<'static>,
+    pub(crate) config: Arc<ServerConfig>,
+}
+
+impl Identity {
+    /// The node's own, created at its first use.
+    pub(crate) fn self_signed() -> Option<Self> {
+        static OWN: OnceLock<Option<Identity>> = OnceLock::new();
+        let create = || {
+            let made = rcgen::generate_simple_self_signed(["flocker.invalid".to_owned()]);
+            let failed =
+                |error| tracing::error!(%error, "cannot create a certificate for MySQL clients");
+            let made = made.map_err(failed).ok()?;
+            Self::from_pem_key(
+                vec![made.cert.der().clone()],
+                made.signing_key.serialize_pem().as_bytes(),
+            )
+        };
+        OWN.get_or_init(create).clone()
+    }
+
+    /// `None` unless the key belongs to the first certificate.
+    pub(crate) fn from_pem_key(chain: Vec<CertificateDer<'static>>, key: &[u8]) -> Option<Self> {
+        let certificate = chain.first()?.clone();
+        let key = PrivateKeyDer::from_pem_slice(key).ok()?;
+        let config = server().ok()?.with_single_cert(chain, key).ok()?;
+        Some(Self { certificate, config: Arc::new(config) })
+    }
 }
 
 fn server() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {

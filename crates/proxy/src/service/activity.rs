@@ -9,104 +9,24 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use flocker_base::Protocol;
 use flocker_base::sync::locked;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::barrier::Barrier;
+use super::encrypted::Encrypted;
 use super::orders::{Action, Answer, Order, Stage, Tally};
 use super::pattern::{Pattern, PatternFilter};
 use super::requests::{self, MAX_DETAIL_BYTES, Requests};
 use super::settle::HeldPolls;
+pub use super::status::{ConnectionKind, ConnectionStatus, Obstacle};
 use super::transfer::Meter;
 use crate::io::framed;
 
 /// How an SSH server begins.
 pub(crate) const SSH_GREETING: &[u8] = b"SSH-2.0-";
-
-/// The protocol that was recognized on a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum ConnectionKind {
-    /// Any other protocol, or an encrypted one.
-    #[default]
-    Other,
-    /// PostgreSQL.
-    Postgres,
-    /// MySQL or MariaDB.
-    Mysql,
-    /// Redis or Valkey.
-    Redis,
-    /// HTTP/1.1 outside a route. In [`Work`], any HTTP request.
-    Http,
-    /// A WebSocket, or server-sent events outside a route.
-    Stream,
-}
-
-/// Why a session of a known protocol cannot be carried.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Obstacle {
-    /// The service carries no sessions.
-    Disabled,
-    /// No password is known for its user.
-    Password,
-    /// The proxy cannot log in as the client did.
-    Login,
-    /// It has state that cannot be restored.
-    State,
-    /// The server refuses the password that the node would log in with.
-    Refused,
-    /// The server keeps data that a restart loses, or does not say whether it does.
-    Volatile,
-}
-
-/// What a connection is doing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub struct ConnectionStatus {
-    /// Its protocol.
-    pub kind: ConnectionKind,
-    /// What is known to keep it from being carried. The server is asked for more only in an inspection or a drain.
-    pub obstacle: Option<Obstacle>,
-    /// Whether a long request or transaction is in progress.
-    pub is_busy: bool,
-}
-
-impl ConnectionStatus {
-    const KINDS: [ConnectionKind; 6] = {
-        use ConnectionKind::{Http, Mysql, Other, Postgres, Redis, Stream};
-        [Other, Postgres, Mysql, Redis, Http, Stream]
-    };
-    const OBSTACLES: [Option<Obstacle>; 7] = {
-        use Obstacle::{Disabled, Login, Password, Refused, State, Volatile};
-        [
-            None,
-            Some(Disabled),
-            Some(Password),
-            Some(Login),
-            Some(State),
-            Some(Refused),
-            Some(Volatile),
-        ]
-    };
-
-    /// Bits 0 to 2 are the kind, bits 3 to 5 the obstacle, and bit 6 says whether it is busy.
-    fn to_byte(self) -> u8 {
-        let obstacle = self.obstacle.map_or(0, |it| it as u8 + 1);
-        self.kind as u8 | obstacle << 3 | u8::from(self.is_busy) << 6
-    }
-
-    fn from_byte(byte: u8) -> Self {
-        let obstacle = Self::OBSTACLES.get(usize::from(byte >> 3 & 7)).copied();
-        Self {
-            kind: Self::KINDS.get(usize::from(byte & 7)).copied().unwrap_or_default(),
-            obstacle: obstacle.unwrap_or(Some(Obstacle::State)),
-            is_busy: byte & 1 << 6 != 0,
-        }
-    }
-}
 
 /// A request, transaction or transfer in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -153,6 +73,7 @@ pub(crate) struct Activity {
     barrier: OnceLock<Weak<Barrier>>,
     /// A transaction is open or a command unanswered, on a connection that takes no orders.
     pub(crate) is_mid_work: AtomicBool,
+    pub(crate) encrypted: Encrypted,
     /// Ends the connection now.
     pub(super) cut: CancellationToken,
     /// The filter or the order has changed.
@@ -236,7 +157,7 @@ impl Activities {
         all.iter().filter(is_asked).cloned().collect()
     }
 
-    pub(super) fn live(&self) -> Vec<Arc<Activity>> {
+    pub(crate) fn live(&self) -> Vec<Arc<Activity>> {
         locked(&self.connections).iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -244,8 +165,9 @@ impl Activities {
     pub(crate) fn census(&self) -> Vec<(ConnectionStatus, usize)> {
         let mut counts = BTreeMap::new();
         for activity in self.live().iter().filter(|it| it.answer().stage != Stage::Quit) {
-            let mut status = activity.status();
-            status.is_busy |= activity.is_transfer() || activity.is_being_inspected();
+            let mut status = activity.shown_status();
+            status.is_busy |=
+                activity.busy_since(Instant::now()).is_some() || activity.is_being_inspected();
             *counts.entry(status).or_default() += 1;
         }
         counts.into_iter().collect()
@@ -255,7 +177,7 @@ impl Activities {
     pub(super) fn in_progress(&self) -> Vec<InProgress> {
         let now = Instant::now();
         let of = |it: &Arc<Activity>| {
-            let (since, kind) = (it.busy_since(now)?, it.status().kind);
+            let (since, kind) = (it.busy_since(now)?, it.shown_status().kind);
             let source = Source::Connection(Arc::downgrade(it));
             let detail = locked(&it.state).detail.clone();
             Some(InProgress { source, kind, client: it.client, detail, since })
@@ -306,7 +228,22 @@ impl Activity {
         ConnectionStatus::from_byte(self.status.load(Relaxed))
     }
 
+    /// The status with what this node knows of an encrypted connection.
+    fn shown_status(&self) -> ConnectionStatus {
+        let kind = match self.encrypted.protocol() {
+            None => return self.status(),
+            Some(Protocol::Postgres) => ConnectionKind::Postgres,
+            Some(_) => ConnectionKind::Mysql,
+        };
+        let obstacle =
+            if self.encrypted.is_unknown() { Obstacle::Unobservable } else { Obstacle::Encrypted };
+        ConnectionStatus { kind, obstacle: Some(obstacle), is_busy: false }
+    }
+
     pub(crate) fn set(&self, status: ConnectionStatus) {
+        if status.kind != ConnectionKind::Other {
+            self.encrypted.forget();
+        }
         let before = ConnectionStatus::from_byte(self.status.swap(status.to_byte(), Relaxed));
         if before.is_busy != status.is_busy {
             locked(&self.state).busy_since = status.is_busy.then(Instant::now);
@@ -364,6 +301,7 @@ impl Activity {
     }
 
     pub(super) fn close(&self) {
+        self.encrypted.forget();
         if !self.is_over.swap(true, Relaxed) {
             self.tally.closed.fetch_add(1, Relaxed);
         }
@@ -389,6 +327,7 @@ impl Activity {
     /// Whether it takes no orders, and is in the middle of a transfer, a transaction or a command.
     pub(super) fn is_working(&self) -> bool {
         !self.takes_orders()
+            && self.encrypted.protocol().is_none()
             && (self.is_mid_work.load(Relaxed) || self.busy_since(Instant::now()).is_some())
     }
 
@@ -403,12 +342,15 @@ impl Activity {
     }
 
     fn busy_since(&self, now: Instant) -> Option<Instant> {
+        if self.encrypted.protocol().is_some() {
+            return self.encrypted.busy_since();
+        }
         let state = locked(&self.state);
         if self.is_opaque() { state.meter.transfer(now) } else { state.busy_since }
     }
 
     pub(crate) fn is_transfer(&self) -> bool {
-        self.is_opaque() && self.busy_since(Instant::now()).is_some()
+        self.is_opaque() && locked(&self.state).meter.transfer(Instant::now()).is_some()
     }
 
     /// Looks at the first bytes of the server.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, Protocol, ServiceId, VolumeId};
+use futures_util::future::BoxFuture;
 use ring::rand::{SystemRandom, generate};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -18,13 +19,28 @@ pub trait SessionPolicy: Debug + Send + Sync {
     /// The volume that holds the service's data. `None` if its sessions are not to be carried.
     fn volume(&self, service: ServiceId) -> Option<VolumeId>;
 
-    /// The password of a database user. It is asked for only after the server has accepted that user.
+    /// The password of a database user. It is asked for only if the server has accepted that user, or
+    /// [`Self::users`] names it.
     fn password(
         &self,
         service: ServiceId,
         protocol: Protocol,
         user: &str,
     ) -> Option<Zeroizing<Vec<u8>>>;
+
+    /// The users as whom a node may ask the server about encrypted sessions, the most privileged first.
+    fn users(&self, _service: ServiceId, _protocol: Protocol) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The `server-key.pem` that the service's MySQL server has generated in this data directory.
+    fn mysql_key(
+        &self,
+        _service: ServiceId,
+        _directory: String,
+    ) -> BoxFuture<'static, Option<Zeroizing<Vec<u8>>>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// States that a volume under one epoch has every write of the earlier epochs with the same id.
@@ -63,6 +79,20 @@ impl Continuity {
         user: &str,
     ) -> Option<Zeroizing<Vec<u8>>> {
         self.policy.get()?.password(service, protocol, user)
+    }
+
+    /// None for a service that carries no sessions: nodes use no password of it.
+    pub(crate) fn users(&self, service: ServiceId, protocol: Protocol) -> Vec<String> {
+        let policy = self.policy.get().filter(|_| self.is_enabled(service));
+        policy.map(|it| it.users(service, protocol)).unwrap_or_default()
+    }
+
+    pub(crate) async fn mysql_key(
+        &self,
+        service: ServiceId,
+        directory: &str,
+    ) -> Option<Zeroizing<Vec<u8>>> {
+        self.policy.get()?.mysql_key(service, directory.to_owned()).await
     }
 
     /// The id of the history that a local instance under this epoch works on.

@@ -16,6 +16,8 @@ use super::{Drained, Ends, LOOK_EVERY, Renewal, Service, Unfinished};
 
 /// The least time for the second step, unless the whole deadline is shorter.
 const CLOSING: Duration = Duration::from_secs(5);
+/// The same in a forced drain.
+const FORCED_CLOSING: Duration = Duration::from_millis(500);
 /// Time for paused sessions to take their last replies and log out.
 const LEAVING: Duration = Duration::from_secs(10);
 
@@ -35,6 +37,7 @@ struct Release<'a>(&'a Service, Order);
 impl Drop for Release<'_> {
     fn drop(&mut self) {
         self.0.activities.direct(self.1.then(Action::Run));
+        self.0.activities.live().iter().for_each(|it| it.encrypted.release());
     }
 }
 
@@ -88,6 +91,7 @@ impl Service {
         let _release = Release(self, pause);
         let mut closed = self.count_closed();
         self.activities.direct(pause);
+        let mut encrypted_cut = 0;
         if terms.is_sparing {
             let left = self.quiesce(pause, until).await;
             if left != Unfinished::default() {
@@ -95,6 +99,10 @@ impl Service {
             }
             until = until.max(Instant::now() + terms.deadline.min(CLOSING));
             closed = self.count_closed();
+            self.activities.live().iter().for_each(|it| it.encrypted.shut());
+        } else {
+            encrypted_cut = self.stop_encrypted(until).await;
+            until = until.max(Instant::now() + terms.deadline.min(FORCED_CLOSING));
         }
         let streams_before = self.streams_ended();
         let (_ending, Ends { asked, cut, .. }) = (self.end_streams(), self.ends().clone());
@@ -119,7 +127,7 @@ impl Service {
         if is_refused {
             tunnels_cut = 0;
         } else {
-            tunnels_cut += self.dismiss(pause, terms.ends_sessions).await;
+            tunnels_cut += encrypted_cut + self.dismiss(pause, terms.ends_sessions).await;
             cut.cancel();
         }
         let answers_ended = if requests == 0 && !terms.is_sparing { answers } else { 0 };
@@ -154,7 +162,8 @@ impl Service {
         until_none(until, || {
             working.retain(|connection| connection.upgrade().is_some_and(|it| it.is_working()));
             let is_running = |session: &&Arc<Activity>| {
-                session.takes_orders() && session.answer() != pause.answer(Stage::Paused)
+                session.encrypted.hold()
+                    || session.takes_orders() && session.answer() != pause.answer(Stage::Paused)
             };
             let running = self.activities.live().iter().filter(is_running).count();
             let streams = self.open_streams.load(Relaxed);
@@ -165,6 +174,23 @@ impl Service {
             in_flight + connections
         })
         .await;
+        left
+    }
+
+    /// Gives encrypted transactions until the deadline of a forced drain, and returns how many it then cuts. A
+    /// connection that its server does not report is left to end as any other does.
+    async fn stop_encrypted(&self, until: Instant) -> usize {
+        let reported = || {
+            let all = self.activities.live().into_iter();
+            all.filter(|it| it.encrypted.protocol().is_some() && !it.encrypted.is_unknown())
+        };
+        let left = until_none(until, || reported().filter(|it| it.encrypted.hold()).count()).await;
+        for connection in reported() {
+            if connection.encrypted.hold() {
+                connection.cut.cancel();
+            }
+            connection.encrypted.shut();
+        }
         left
     }
 

@@ -163,6 +163,17 @@ impl<'a> DrainTracker<'a> {
         let mut state = self.state();
         (state.tongue, state.is_answered) = (None, true);
         self.slot.activity.is_mid_work.store(false, Relaxed);
+        self.slot.activity.encrypted.forget();
+    }
+
+    /// Waits while a drain holds an encrypted database connection. False if these bytes must never pass.
+    pub(crate) async fn admit(&self, speaker: Speaker, bytes: &[u8]) -> bool {
+        let encrypted = &self.slot.activity.encrypted;
+        if matches!(speaker, Speaker::Client) {
+            return encrypted.admit(bytes).await;
+        }
+        encrypted.note_server(bytes);
+        true
     }
 
     /// Whether all that is said has to be looked at, to know whose turn it is.

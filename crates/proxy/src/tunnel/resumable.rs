@@ -16,6 +16,7 @@ use super::{BUFFER_BYTES, Kind, Tunnel, until_cut};
 use crate::io::framed::{Framed, Report};
 use crate::io::lazy_poll::LazyPoll;
 use crate::io::stream::Stream;
+use crate::service::TunnelSlot;
 use crate::service::activity::Activity;
 use crate::upstream::connection::UpstreamIo;
 
@@ -72,7 +73,7 @@ where
         loop {
             let mut read = ReadBuf::new(&mut buffer);
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_read(cx, &mut read)).await?;
-            if read.filled().is_empty() {
+            if read.filled().is_empty() || !slot.activity.encrypted.admit(read.filled()).await {
                 return to_service.shutdown().await;
             }
             let _piece = slot.activity.piece(true, read.filled().len());
@@ -107,6 +108,7 @@ where
             if read > 0 && std::mem::take(&mut is_first) {
                 slot.activity.note_greeting(&buffer[..read]);
             }
+            slot.activity.encrypted.note_server(&buffer[..read]);
             let _piece = (read > 0).then(|| slot.activity.piece(false, read));
             // The buffer is smaller than a frame, so one write takes all of it.
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_write(cx, &buffer[..read])).await?;
@@ -114,7 +116,7 @@ where
         }
     };
     let closed = poll_fn(|cx| locked(&peer).poll_closed(cx));
-    until_cut(both(there, back, closed, &slot.asked), &slot.cut, &route, shutdown).await;
+    until_cut(both(there, back, closed, &slot), &slot.cut, &route, shutdown).await;
     if suspended.is_cancelled() {
         sessions.count_carried();
     }
@@ -125,7 +127,7 @@ async fn both(
     there: impl Future<Output = io::Result<()>>,
     back: impl Future<Output = io::Result<()>>,
     closed: impl Future<Output = ()>,
-    asked: &CancellationToken,
+    slot: &TunnelSlot,
 ) -> io::Result<()> {
     let (mut there, mut back) = (pin!(there), pin!(back));
     tokio::select! {
@@ -133,8 +135,9 @@ async fn both(
         ended = &mut there => ended?,
         ended = &mut back => {
             ended?;
+            slot.activity.encrypted.forget();
             // The peer reads no signal behind the end.
-            return asked.run_until_cancelled(there).await.unwrap_or(Ok(()));
+            return slot.asked.run_until_cancelled(there).await.unwrap_or(Ok(()));
         }
     }
     tokio::select! {

@@ -1,6 +1,7 @@
 //! Database sessions through moves, with real servers and their own client programs.
 
 mod differential;
+mod encrypted;
 mod mariadb;
 mod mysql;
 mod postgres;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
 use flocker_proxy::{Callers, Drained, Obstacle, Place, Proxy, ProxyConfig, SessionPolicy};
+use futures_util::future::BoxFuture;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -43,6 +45,21 @@ impl SessionPolicy for Policy {
             "changed" => Some(b"outdated".to_vec().into()),
             _ => Some(b"secret".to_vec().into()),
         }
+    }
+
+    fn users(&self, _: ServiceId, protocol: Protocol) -> Vec<String> {
+        let administrator = if protocol == Protocol::Postgres { "postgres" } else { "app" };
+        vec!["changed".to_owned(), administrator.to_owned()]
+    }
+
+    fn mysql_key(
+        &self,
+        _: ServiceId,
+        directory: String,
+    ) -> BoxFuture<'static, Option<Zeroizing<Vec<u8>>>> {
+        Box::pin(
+            async move { Some(tokio::fs::read(directory + "/server-key.pem").await.ok()?.into()) },
+        )
     }
 }
 

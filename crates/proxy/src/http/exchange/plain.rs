@@ -13,9 +13,11 @@ use crate::codec::http_headers::{self, HISTORY, INSTANCE, ORDERS, POLL, PORT, PU
 use crate::http::error_response::ErrorResponse;
 use crate::http::response_body::ResponseBody;
 use crate::routing::table::Place;
+use crate::service::encrypted::Endpoint;
 use crate::service::gate::Pass;
 use crate::tunnel::Kind;
 use crate::tunnel::resumable::Resumable;
+use crate::upstream::connection::UpstreamIo;
 use crate::upstream::pool::ConnectError;
 use crate::upstream::request_body::RequestBody;
 
@@ -59,7 +61,11 @@ impl Exchange<'_> {
                 }
                 let is_reachable =
                     matches!(kind, Kind::ForPeer(_)) || !self.session.origin.is_peer();
+                let endpoint = self.endpoint(&io, &pass);
                 let activity = self.carry(io, Bytes::new(), &pass, None, kind);
+                if let Some(endpoint) = endpoint {
+                    activity.encrypted.watch(endpoint);
+                }
                 if round.is_some() && is_reachable && !self.service.is_shared() {
                     activity.coordinate();
                     barrier.inspect(|barrier| _ = barrier.admit(&activity));
@@ -77,6 +83,14 @@ impl Exchange<'_> {
                 Ok(Attempt::Again(request, pass))
             }
         }
+    }
+
+    /// `None` for a service without a volume, which no move asks about its transactions.
+    fn endpoint(&self, io: &UpstreamIo, pass: &Pass) -> Option<Endpoint> {
+        let socket = io.socket().filter(|_| !self.service.is_shared())?;
+        let port = socket.peer_addr().ok()?.port();
+        let source_port = socket.local_addr().ok()?.port();
+        Some(Endpoint { route: Arc::clone(pass.route()), port, source_port })
     }
 
     /// Offers to resume sessions with the local instance, if its service allows that.

@@ -7,21 +7,20 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flocker_base::Protocol;
-use ring::digest::{self, Algorithm, Context};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use self::follower::MysqlFollower;
 pub(in crate::protocol) use self::ids::Ids;
-use self::ids::ServerIds;
+pub(super) use self::login::log_in;
+use self::own_session::authenticate;
 use self::state::{Dialect, Server, State};
 use self::statements::{COM_STMT_PREPARE, Response};
 use super::probe::Probe;
 use super::relay::Follower;
-use super::{Connection, Resume, Saved, login_deadline, obstacle};
-use crate::codec::mysql::{self, Answer, Greeting, HIDDEN, Login, NATIVE, SHA2, framed, packet};
+use super::{Connection, Resume, Saved, obstacle};
+use crate::codec::mysql::{self, Greeting, Login, NATIVE, SHA2, framed, packet};
 use crate::context::Shared;
-use crate::protocol::mysql::{NEEDS_PASSWORD, PROVEN, inner_tls};
 use crate::protocol::{Backend, ClientIo, Side};
 use crate::service::Service;
 use crate::service::activity::{ConnectionKind, Obstacle};
@@ -30,12 +29,15 @@ mod follower;
 mod ids;
 mod keywords;
 mod lexer;
+mod login;
+mod own_session;
+pub(super) mod session_list;
+pub(in crate::protocol) mod signature;
 mod state;
 mod statements;
+mod termination;
 
 const COM_QUIT: u8 = 1;
-/// Errors that refuse an account, not a connection.
-const ACCESS_DENIED: [u16; 5] = [1045, 1698, 1862, 3118, 4151];
 
 /// A login that the server has accepted.
 #[derive(Clone)]
@@ -60,80 +62,6 @@ struct Mysql<'a> {
     saved: State,
 }
 
-/// Relays the login of a client whose server has just greeted it, and then its session.
-pub(super) async fn log_in(mut connection: Connection<'_>, mut server: Backend) -> io::Result<()> {
-    let (drained, limit) = (login_deadline(&server), connection.shared.config.login_timeout);
-    let (shutdown, route) = (connection.shutdown, Arc::clone(&server.route));
-    connection.service.begin_login(&mut server.slot);
-    let account = tokio::select! {
-        account = relay_login(&mut connection, &mut server) => account,
-        () = drained => return Ok(()),
-        () = sleep(limit) => return Ok(()),
-        () = route.until_lost() => return Ok(()),
-        () = shutdown.cancelled() => return Ok(()),
-    };
-    let Ok(Some(account)) = account else {
-        connection.tunnel(server).await;
-        return Ok(());
-    };
-    let (sessions, shown) = (Arc::clone(&connection.service.sessions), account.greeting.thread);
-    let ids = ServerIds::new(sessions, shown, connection.origin.client_ip(|| None));
-    run(connection, server, (account, Instant::now()), &ids).await;
-    Ok(())
-}
-
-/// The account, if the server accepts it and the session is neither encrypted nor compressed.
-async fn relay_login(
-    Connection { client, .. }: &mut Connection<'_>,
-    server: &mut Backend,
-) -> io::Result<Option<Account>> {
-    let Some(greeting) = Greeting::read(&server.side.read[4..]) else { return Ok(None) };
-    client.say(&server.side.read.split()).await?;
-    let length = loop {
-        if let Some((_, length)) = framed(&client.read)? {
-            break length;
-        }
-        tokio::select! {
-            more = client.more() => more?,
-            more = server.side.more() => return more.map(|()| None),
-        }
-    };
-    let login = match Answer::read(&client.read[4..length], &greeting)? {
-        Answer::Login(login) if login.capabilities & HIDDEN == 0 => login,
-        _ => return Ok(None),
-    };
-    let mut needs_password = mysql::has_proof(&client.read[4..length]);
-    server.side.say(&client.read.split_to(length)).await?;
-    let mut plugin = greeting.plugin.clone().into_bytes();
-    // A command has the sequence number 0. It waits until the follower can see it.
-    let authentication = |bytes: &[u8]| Ok(framed(bytes)?.filter(|(number, _)| *number > 0));
-    loop {
-        tokio::select! {
-            said = client.next(authentication) => {
-                let said = said?.1;
-                needs_password = said.len() > 4;
-                server.side.say(&said).await?;
-            }
-            said = server.side.next(framed) => {
-                let said = said?.1;
-                if let Some(asked) = mysql::asked_for(&said[4..]) {
-                    plugin = asked.to_vec();
-                }
-                let is_accepted = said.get(4) == Some(&0);
-                if is_accepted {
-                    server.slot.wait_for();
-                }
-                client.say(&said).await?;
-                if is_accepted {
-                    let (greeting, is_within_tls) = (Arc::new(greeting), false);
-                    let account = Account { login, greeting, plugin, needs_password, is_within_tls };
-                    return Ok(Some(account));
-                }
-            }
-        }
-    }
-}
-
 /// Relays a session from the end of its login on.
 pub(in crate::protocol) async fn run(
     connection: Connection<'_>,
@@ -145,37 +73,10 @@ pub(in crate::protocol) async fn run(
     let dialect = Dialect::of(&account.greeting.version);
     let mut follower = MysqlFollower::new(ids, account.login.capabilities);
     follower.finds_variables = dialect == Dialect::Mysql;
+    follower.is_dump = account.login.is_dump();
     let mut session =
         Mysql { shared, service, account, dialect, ids, follower, saved: State::default() };
     Box::pin(connection.run(server, &mut session, began)).await;
-}
-
-fn hash(algorithm: &'static Algorithm, parts: &[&[u8]]) -> Vec<u8> {
-    let mut context = Context::new(algorithm);
-    parts.iter().for_each(|part| context.update(part));
-    context.finish().as_ref().to_vec()
-}
-
-/// The proof for a server that asks for `mysql_native_password` or `caching_sha2_password`.
-fn proof(request: &[u8], password: &[u8]) -> Option<Vec<u8>> {
-    let plugin = mysql::asked_for(request)?;
-    let nonce = request.get(plugin.len() + 2..)?.get(..20)?;
-    let (once, mask) = match std::str::from_utf8(plugin) {
-        Ok(NATIVE | SHA2) if password.is_empty() => return Some(Vec::new()),
-        Ok(NATIVE) => {
-            let sha1 = &digest::SHA1_FOR_LEGACY_USE_ONLY;
-            let once = hash(sha1, &[password]);
-            let mask = hash(sha1, &[nonce, &hash(sha1, &[&once])]);
-            (once, mask)
-        }
-        Ok(SHA2) => {
-            let once = hash(&digest::SHA256, &[password]);
-            let mask = hash(&digest::SHA256, &[&hash(&digest::SHA256, &[&once]), nonce]);
-            (once, mask)
-        }
-        _ => return None,
-    };
-    Some(once.iter().zip(mask).map(|(a, b)| a ^ b).collect())
 }
 
 impl Mysql<'_> {
@@ -198,42 +99,13 @@ impl Account {
     }
 
     async fn log_in(&self, mut server: Backend, password: &[u8]) -> io::Result<(Backend, u32)> {
-        let (login, needs_tls) = (&self.login, self.needs_tls());
         let (_, said) = server.side.next(framed).await?;
-        let greeting = Greeting::read(&said[4..]).filter(|greeting| login.suits(greeting));
+        let greeting = Greeting::read(&said[4..]).filter(|greeting| self.login.suits(greeting));
         let greeting = greeting.ok_or_else(|| {
             obstacle("the new server's greeting is incompatible with the session")
         })?;
-        let mut number = 1;
-        if needs_tls {
-            server.side.say(&packet(number, &login.wish_for_tls())).await?;
-            server = inner_tls::begin(server).await?;
-            number += 1;
-        }
-        server.side.say(&packet(number, &login.introduction(needs_tls))).await?;
-        loop {
-            let (number, said) = server.side.next(framed).await?;
-            let payload = &said[4..];
-            let reply = match payload {
-                [0, ..] => return Ok((server, greeting.thread)),
-                _ if payload == PROVEN => continue,
-                _ if payload == NEEDS_PASSWORD && needs_tls => Some([password, &[0]].concat()),
-                _ => proof(payload, password),
-            };
-            let Some(reply) = reply.map(Zeroizing::new) else {
-                let code = mysql::refused(payload).map_or(0, |(code, _)| code);
-                let kind = if ACCESS_DENIED.contains(&code) {
-                    io::ErrorKind::PermissionDenied
-                } else {
-                    io::ErrorKind::Other
-                };
-                return Err(io::Error::new(
-                    kind,
-                    format!("the server refused the login (error {code})"),
-                ));
-            };
-            server.side.say(&Zeroizing::new(packet(number.wrapping_add(1), &reply))).await?;
-        }
+        let (server, _) = authenticate(server, &self.login, self.needs_tls(), password).await?;
+        Ok((server, greeting.thread))
     }
 }
 
@@ -358,7 +230,7 @@ impl Resume for Mysql<'_> {
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(in crate::protocol) fn read_any(bytes: &[u8]) {
-    let ids = ServerIds::default();
+    let ids = ids::ServerIds::default();
     let mut statements =
         statements::Statements::new(if bytes.len().is_multiple_of(2) { 0 } else { u32::MAX });
     if let Some(response) = Response::begin(b"\0\x01\0\0\0\0\0\x02\0", 0)

@@ -33,6 +33,7 @@ mod follower;
 mod lexer;
 mod login;
 mod sequences;
+pub(super) mod session_list;
 mod settings;
 mod stale;
 mod state;
@@ -88,6 +89,7 @@ pub(in crate::protocol) fn cancel_request(service: &Service, key: &[u8]) -> Vec<
 pub(super) async fn open(mut connection: Connection<'_>, mut server: Backend) -> io::Result<()> {
     while let Ok(Some((wish, length))) = opening(&connection.client.read) {
         let said = connection.client.read.split_to(length).freeze();
+        server.slot.activity.encrypted.note_client(&said);
         match wish {
             Opening::Start { user, .. } => {
                 return start(connection, Some(server), (&user, &said), |_| ()).await;

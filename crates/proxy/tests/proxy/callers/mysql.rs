@@ -244,6 +244,7 @@ async fn whoever_breaks_off_does_not_look_like_a_broken_client_to_the_server() {
 
 /// What ends TLS for a node and for a server, and begins it for a client.
 struct Tls {
+    certificate: Vec<u8>,
     node: Certificate,
     server: TlsAcceptor,
     client: TlsConnector,
@@ -269,7 +270,12 @@ fn tls() -> Tls {
         .expect("versions")
         .with_root_certificates(roots)
         .with_no_client_auth();
-    Tls { node, server: Arc::new(server).into(), client: Arc::new(client).into() }
+    Tls {
+        certificate: cert.der().to_vec(),
+        node,
+        server: Arc::new(server).into(),
+        client: Arc::new(client).into(),
+    }
 }
 
 /// A greeted client that goes on within TLS, without waiting for an answer: there is none.
@@ -296,6 +302,47 @@ async fn tls_ends_at_the_node_and_goes_on_to_a_server_that_has_it() {
             assert_eq!(take(&mut stream).await, Some((1, b"\x03SELECT 1".to_vec())));
         }
     }
+}
+
+/// How MariaDB accepts a login whose password has the hash `hash`, and vouches for its certificate.
+fn signed_reply(certificate: &[u8]) -> Vec<u8> {
+    let sha256 = |bytes: &[u8]| ::ring::digest::digest(&::ring::digest::SHA256, bytes);
+    let signature = sha256(&[b"hashthe server's own one", sha256(certificate).as_ref()].concat());
+    [BETWEEN, &[65, 1], data_encoding::HEXUPPER.encode(signature.as_ref()).as_bytes()].concat()
+}
+
+#[tokio::test]
+async fn the_node_vouches_for_its_certificate_with_the_hash_that_mariadb_stores() {
+    let mesh = Mesh::new();
+    let [of_node, of_server] = [tls(), tls()];
+    let node = mesh.node(1, config()).await;
+    let backend = raw_backend(&mesh, move |_, mut stream| {
+        let acceptor = of_server.server.clone();
+        let reply = signed_reply(&of_server.certificate);
+        async move {
+            put(&mut stream, 0, &greeting(1, CAPABILITIES | TLS)).await;
+            let Some(_) = take(&mut stream).await else { return };
+            let mut stream = acceptor.accept(stream).await.expect("TLS");
+            for payload in [&b"\xfemysql_native_password\0the server's own one\0"[..], &reply] {
+                let (number, _) = take(&mut stream).await.expect("the login");
+                put(&mut stream, number + 1, payload).await;
+            }
+            assert_eq!(take(&mut stream).await.expect("a query").1, b"\x03SHOW CREATE USER");
+            let result: [&[u8]; 4] =
+                [b"\x01", b"\x03def", b"\x0eBY '*68617368'", b"\xfe\0\0\x02\0\0\0"];
+            for (number, payload) in (1..).zip(result) {
+                put(&mut stream, number, payload).await;
+            }
+            take(&mut stream).await;
+        }
+    });
+    let own = std::slice::from_ref(&of_node.node);
+    host(std::slice::from_ref(&node), backend.await, Protocol::Mysql, &["anna@"], own);
+    let mut stream = secured(node.open_port(&mesh).await, &of_node).await;
+    put(&mut stream, 2, &login(CAPABILITIES, "")).await;
+    take(&mut stream).await.expect("a challenge");
+    put(&mut stream, 4, &[7; 20]).await;
+    assert_eq!(take(&mut stream).await, Some((5, signed_reply(&of_node.certificate))));
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ SQL"#,
     route: Some((Protocol::Mysql, "/shop")),
 };
 
-fn client(port: u16, user: &str) -> String {
+pub(super) fn client(port: u16, user: &str) -> String {
     let password = if user == "trusted" { "" } else { "-psecret" };
     let options = "--no-defaults --skip-ssl --skip-reconnect -nN";
     // Some versions print the statement before its error.
@@ -38,7 +38,7 @@ fn client(port: u16, user: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_is_carried_or_its_session_ends() {
-    let cases: [Case; 28] = [
+    let cases: [Case; 27] = [
         ("app", "", "select current_user();", Some("app@%")),
         ("trusted", "", "select current_user();", Some("trusted@%")),
         ("unknown", "", "select 1;", None),
@@ -88,7 +88,6 @@ async fn state_is_carried_or_its_session_ends() {
         ("app", "", "select row_count();", None),
         ("app", "", "show warnings; select 1;", None),
         ("app", "handler t open;", "select 1;", None),
-        ("app --compress", "", "select 1;", None),
         ("app", "xa start 'a'; xa end 'a'; xa rollback 'a';", "select 1;", None),
         ("app", "create temporary table u (a int); flush status;", "select 1;", None),
         ("app", "", "select lastval(ids);", None),

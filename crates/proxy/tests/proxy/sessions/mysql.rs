@@ -2,6 +2,7 @@
 
 use flocker_base::Protocol;
 
+use super::encrypted::{check_busy_pool, check_open_work};
 use super::mariadb::{PREPARED, preparing_client};
 use super::{Case, Cluster, Recipe, Session};
 
@@ -17,6 +18,7 @@ CREATE ROLE IF NOT EXISTS clerk;
 GRANT clerk TO app;
 GRANT ALL ON shop.* TO app, unknown, changed;
 GRANT ALL ON other.* TO app;
+GRANT SELECT, PROCESS, CREATE USER ON *.* TO app;
 SQL"#,
     serve: r#"exec "$FLOCKER_MYSQL_BIN/mysqld" --no-defaults --datadir="$PWD/data" --bind-address="$HOST" --port="$PORT" \
         --socket="$PWD/socket" --init-file="$PWD/users.sql" --skip-name-resolve --mysqlx=off"#,
@@ -94,4 +96,23 @@ async fn a_default_client_logs_in_after_each_start_without_a_certificate() {
     assert_eq!(first.ask("select 2;").await, "2");
     cluster.move_on(true).await;
     assert_eq!(Session::open(&command).ask("select 3;").await, "3");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by scripts/test mysql"]
+async fn verifying_clients_are_carried_until_an_account_requires_a_certificate() {
+    let mut cluster = Cluster::start(&MYSQL).await;
+    let data = cluster.directory.path().join("data").display().to_string();
+    let options = format!(
+        "VERIFY_CA --ssl-ca={data}/ca.pem --ssl-cert={data}/client-cert.pem --ssl-key={data}/client-key.pem"
+    );
+    let verifying = |port, user: &str| client(port, user).replace("disabled", &options);
+    let mut session = Session::open(&verifying(cluster.port(1), "app"));
+    assert_eq!(session.ask("select 1;").await, "1");
+    cluster.move_on(false).await;
+    assert_eq!(session.ask("alter user unknown require x509; select 2;").await, "2");
+    drop(session);
+    cluster.move_on(false).await;
+    check_open_work(&cluster, verifying, "begin;", "commit;").await;
+    check_busy_pool(&cluster, verifying).await;
 }

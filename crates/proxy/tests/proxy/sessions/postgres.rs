@@ -35,7 +35,7 @@ fn environment(port: u16, user: &str) -> String {
     format!("PGHOST=127.0.0.1 PGPORT={port} PGUSER={user} PGPASSWORD=secret PGDATABASE=postgres")
 }
 
-fn psql(port: u16, user: &str) -> String {
+pub(super) fn psql(port: u16, user: &str) -> String {
     let mode = if user == "replicator" { "-d replication=database" } else { "" };
     format!("{} psql -XqAt {mode}", environment(port, user))
 }

@@ -55,6 +55,8 @@ pub(super) struct MysqlFollower<'a> {
     preparing: Option<Preparing>,
     /// Only for a server that cannot be asked for them.
     pub(super) finds_variables: bool,
+    /// A dump holds table locks outside transactions, so all of its session is work in progress.
+    pub(super) is_dump: bool,
     /// The last `COM_SET_OPTION`, which allows or forbids several statements in one text.
     pub(super) set_option: Option<[u8; 3]>,
     passed_in_pause: u8,
@@ -94,6 +96,7 @@ impl<'a> MysqlFollower<'a> {
             statements: Statements::new(capabilities),
             preparing: None,
             finds_variables: false,
+            is_dump: false,
             set_option: None,
             passed_in_pause: 0,
             follow_ups: FollowUps::default(),
@@ -255,7 +258,7 @@ impl<'a> MysqlFollower<'a> {
         {
             return true;
         }
-        if pause && self.tracker.ends_by_itself() {
+        if pause && !self.is_dump && self.tracker.ends_by_itself() {
             let lexer = Lexer::new(self.tracker.is_backslash_plain);
             if self.follow_ups.passes(|| is_follow_up(&self.statements, lexer, payload)) {
                 return false;
@@ -396,7 +399,7 @@ impl Follower for MysqlFollower<'_> {
     }
 
     fn is_busy(&self) -> bool {
-        self.tracker.turn() != Turn::Between || self.preparing.is_some()
+        self.is_dump || self.tracker.turn() != Turn::Between || self.preparing.is_some()
     }
 }
 

@@ -148,7 +148,7 @@ fn failed(code: u16) -> io::Error {
 }
 
 /// The same with whether a transaction is open afterwards, or else the code of the server's error.
-async fn attempt(
+pub(super) async fn attempt(
     server: &mut Server<'_>,
     text: &[u8],
 ) -> io::Result<Result<(Vec<Row>, bool), u16>> {

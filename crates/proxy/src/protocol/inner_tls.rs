@@ -1,4 +1,4 @@
-//! TLS to a service's MySQL server when the client used TLS: some accounts require it, and some
+//! The node's TLS to a service's database server: some accounts require it, and some
 //! clients send their password only inside it. The server's certificate, usually self-signed, is
 //! not verified: the agent has identified the container, and nodes authenticate each other.
 
@@ -10,15 +10,30 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::io::stream::Stream;
 use crate::protocol::{Backend, Side};
+use crate::service::activity::{ConnectionKind, ConnectionStatus};
 use crate::upstream::connection::UpstreamIo;
 
+/// The certificates that a server has presented, its own first.
+pub(crate) type Chain = Vec<CertificateDer<'static>>;
+
+/// Sends a MySQL server this request for TLS, and goes on within it.
+pub(crate) async fn request(mut server: Backend, packet: &[u8]) -> io::Result<(Backend, Chain)> {
+    // The service's node learns first that this node can read the connection.
+    let kind = ConnectionKind::Mysql;
+    server.slot.activity.set(ConnectionStatus { kind, ..ConnectionStatus::default() });
+    server.side.io.flush().await?;
+    server.side.say(packet).await?;
+    Box::pin(begin(server)).await
+}
+
 /// Goes on within TLS, which the server has agreed to.
-pub(crate) async fn begin(reached: Backend) -> io::Result<Backend> {
+pub(crate) async fn begin(reached: Backend) -> io::Result<(Backend, Chain)> {
     let Backend { side: Side { io, read }, slot, route, instance, kind } = reached;
     if !read.is_empty() {
         return Err(io::Error::new(
@@ -35,8 +50,9 @@ pub(crate) async fn begin(reached: Backend) -> io::Result<Backend> {
         .with_no_client_auth();
     let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST));
     let io = TlsConnector::from(Arc::new(config)).connect(name, io).await?;
+    let chain = io.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let side = Side { io: UpstreamIo::Peer(Box::new(io)), read };
-    Ok(Backend { side, slot, route, instance, kind })
+    Ok((Backend { side, slot, route, instance, kind }, chain))
 }
 
 impl Stream for TlsStream<UpstreamIo> {
