@@ -18,6 +18,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod link;
 pub(crate) mod machine;
 pub(crate) mod messages;
+pub(crate) mod pairs;
 pub(crate) mod releases;
 pub(crate) mod restore_points;
 

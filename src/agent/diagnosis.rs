@@ -12,13 +12,17 @@ pub(crate) mod ensembles;
 pub(crate) mod image_copies;
 pub(crate) mod legacy;
 pub(crate) mod lifecycle;
+mod mirrors;
 pub(crate) mod misplaced;
 pub(crate) mod notifications;
 mod operation_records;
+mod pairs;
+pub(crate) mod primaries;
 pub(crate) mod recovery;
 mod releases;
 pub(crate) mod reports;
 pub mod status;
+mod undeclared;
 
 use self::status::causes::{self, Group};
 use crate::agent::context::Context;
@@ -74,6 +78,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
         let (status, diagnosis) = diagnose(&cx).await;
         let mut report = StatusReport::new(status, causes::entries(&diagnosis.problems));
         report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
+        report.primaries = primaries::routed(&cx);
         report.member_volumes = Some(ensembles::member_volumes(&cx.map_view()));
         report
     })
@@ -95,6 +100,7 @@ pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
     misplaced::examine(cx, &mut found);
     found.extend(backups::report::findings(&view, cx.clock.wall()));
     ensembles::examine(cx, &mut status, &mut found);
+    found.extend(mirrors::findings(&view));
     found.extend(notifications::failures(&view));
     found.extend(recovery::advice(&status, &found));
     found.extend(image_copies::findings(cx));

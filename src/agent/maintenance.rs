@@ -24,6 +24,7 @@ mod disk_health;
 mod event_history;
 pub(crate) mod local_data;
 pub(crate) mod node_removal;
+pub(crate) mod pairs;
 pub(crate) mod pool;
 mod reachability;
 mod route_conflicts;

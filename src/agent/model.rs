@@ -18,12 +18,14 @@ use flocker_gossip::model::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::manifest::mirror::Mirrors;
+use crate::manifest::policy::FIXED_PRIMARY;
 use crate::transfer::isolation::Mark;
 
 const BEHAVIOUR: &str = "org.flocker.behaviour";
 const BASELINE: &str = "org.flocker.baseline";
 /// The labels that hold settings, and are not the user's.
-pub(crate) const LABELS: [&str; 2] = [BEHAVIOUR, BASELINE];
+pub(crate) const LABELS: [&str; 4] = [BEHAVIOUR, BASELINE, FIXED_PRIMARY, Mirrors::LABEL];
 
 /// How the agents treat a container. [`Behaviour`] and [`ContainerOptions`] describe the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +70,13 @@ pub(crate) trait Decode {
 
     fn setup(&self) -> Setup;
 
+    fn mirrors(&self) -> Mirrors;
+
     /// Whether it runs only on a schedule or on demand.
     fn is_one_off_only(&self) -> bool;
+
+    /// Whether the other members are its read replicas, if its deployment has said so. No hash covers this.
+    fn fixed_primary(&self) -> Option<bool>;
 
     /// The database cluster that it is a member of.
     fn ensemble(&self) -> Option<String> {
@@ -107,6 +114,14 @@ impl Decode for ContainerOptions {
         }
     }
 
+    fn mirrors(&self) -> Mirrors {
+        Mirrors::of(self)
+    }
+
+    fn fixed_primary(&self) -> Option<bool> {
+        self.label(FIXED_PRIMARY)?.parse().ok()
+    }
+
     fn is_one_off_only(&self) -> bool {
         self.job && (self.setup().on_demand || self.policy().schedule.is_some())
     }
@@ -130,6 +145,7 @@ pub(crate) fn unreadable(service: &ServiceSpec) -> Option<Unreadable> {
     let options = service.options();
     let is_bad = |text| serde_json::from_str::<Behaviour>(text).is_err();
     let is_unreadable = options.label(BEHAVIOUR).is_some_and(is_bad)
+        || (options.label(Mirrors::LABEL).is_some() && options.mirrors() == Mirrors::default())
         || (options.label(BASELINE).is_some() && Baseline::stored(service).is_none());
     is_unreadable.then(|| Unreadable {
         subject: format!("a setting of service {}", service.name),
@@ -156,10 +172,16 @@ impl Baseline {
 
 /// The definition that a service's hashes cover. A change of policy leaves it as it is.
 pub(crate) fn hashed(service: &ServiceSpec) -> Cow<'_, ServiceSpec> {
-    let Some(Baseline { policy, stop_grace }) = Baseline::stored(service) else {
-        return Cow::Borrowed(service);
+    let mut service = Cow::Borrowed(service);
+    if service.options().fixed_primary().is_some()
+        && let Some(options) = service.to_mut().engine.options_mut()
+    {
+        options.set_label(FIXED_PRIMARY, None);
+    }
+    let Some(Baseline { policy, stop_grace }) = Baseline::stored(&service) else {
+        return service;
     };
-    let mut first = ServiceSpec { stop_grace, ..service.clone() };
+    let mut first = ServiceSpec { stop_grace, ..service.into_owned() };
     if let Some(options) = first.engine.options_mut() {
         options.set_label(BASELINE, None);
         options.drain = policy.drain;

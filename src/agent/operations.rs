@@ -5,6 +5,7 @@ pub(crate) mod deployment;
 pub(crate) mod isolation;
 pub(crate) mod lifecycle;
 pub(crate) mod network_range;
+pub(crate) mod pairs;
 pub(crate) mod reruns;
 pub(crate) mod restore_points;
 pub(crate) mod resumption;

@@ -23,7 +23,10 @@ use crate::api::{
     MoveRequest, Progress, PromoteRequest, Promoted, VolumeChanged,
 };
 
-pub(crate) use added::{AddedRequest, ImageLayout, InspectImage, MemberState, ResetMembers};
+pub(crate) use added::{
+    AddedRequest, ImageLayout, InspectImage, MemberState, ReplicaAction, ReplicaAnswer,
+    ResetMembers,
+};
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub(crate) use restore_point::{Capture, RoundReply, RoundStep};

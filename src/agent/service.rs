@@ -6,8 +6,11 @@ pub(crate) mod deadlines;
 pub(crate) mod gate;
 pub(crate) mod images;
 pub(crate) mod logins;
+mod mirrors;
 pub(crate) mod monitor;
+pub(crate) mod pairs;
 pub(crate) mod progress;
+pub(crate) mod resizing;
 pub(crate) mod secrets;
 pub(crate) mod stateless;
 pub(crate) mod turns;
@@ -23,6 +26,7 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     for spawn in [
         images::spawn,
         bundles::spawn,
+        mirrors::spawn,
         progress::spawn,
         stateless::controller::spawn,
         turns::spawn,

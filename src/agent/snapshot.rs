@@ -13,6 +13,7 @@ pub(crate) mod members;
 pub(crate) mod mount;
 pub(crate) mod naming;
 pub(crate) mod operations;
+pub(crate) mod replica_copy;
 mod restore;
 pub(crate) mod scrub;
 pub(crate) mod trash;

@@ -337,6 +337,8 @@ async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), En
     let args::VolumePromote { volume, node, gone, .. } = args.clone();
     require_terminal(gone.is_some() && !args.yes)?;
     let volume: Name = context.name_of(&volume, Use::Change).await?;
+    let copies = crate::transfer::pairs::CopiesOf::Volume(volume.clone());
+    replace::show_copies(context, copies, gone.is_some() && !args.yes).await?;
     if let Some(gone) = gone.as_ref().filter(|_| !args.yes) {
         confirm(
             context,

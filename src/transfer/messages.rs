@@ -88,6 +88,10 @@ pub(crate) enum Request {
     RestorePoint(super::restore_points::PointRequest),
     /// Returns the names of the services that were changed.
     Lifecycle(super::lifecycle::Lifecycle),
+    /// Returns [`super::pairs::Copies`].
+    Copies(super::pairs::CopiesOf),
+    /// Returns a [`crate::api::VolumeChanged`].
+    FromReplica(super::pairs::FromReplica),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

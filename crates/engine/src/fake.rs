@@ -316,9 +316,9 @@ impl Engine for FakeEngine {
             Some(faked) if faked.instance.frozen => return Err(EngineError::Frozen { service }),
             Some(_) => {}
         }
-        // What the conformance suite runs.
+        // What the conformance suite and agents run.
         match command.first().map(String::as_str) {
-            Some("true") => Ok(()),
+            Some("true" | "sh") => Ok(()),
             Some("sleep") => failed(format!("timed out after {deadline:?}")),
             Some("false") => failed(Ended::Code(1).to_string()),
             _ => failed("no such program".to_owned()),

@@ -136,6 +136,8 @@ mappings! {
                 terminates TLS; others: no TLS]"),
             ("member-of", "services with the same name here replicate one another: they stay apart, go down one at a \
                 time and never fail over; false: it is no member [recognized for common databases]"),
+            ("fixed-primary", "true: the other members are read replicas of this one, and elect no other; it keeps \
+                frequent snapshots, and can be recovered from a replica [recognized for PostgreSQL, MySQL and Redis]"),
             ("primary", "{name: HOST, test: COMMAND}: the host name, and the members' routes and published ports, lead \
                 to the member in which the test succeeds; with 'follow: false' only the name does"),
             ("schedule", "runs the service as a job at these times: five cron fields such as '30 2 * * *', \
@@ -213,6 +215,8 @@ mappings! {
             ("remote-replicas", "replicas in other regions, 0 to 7 [1]"),
             ("snapshot-every", "interval between snapshots while data changes, 100ms to 1d, or never [5s]"),
             ("storage", "pool (the node's storage) or dir (a plain directory) [as before, or pool]"),
+            ("writer", "the only service that writes it; the others get read-only copies, up to \
+                2MiB, on any node [none]"),
             ("lag-limit", "maximum replica lag for automatic failover, 100ms to 1y [1m]"),
             ("failover", "action when the master is lost: auto (the best replica takes over), \
                 in-region (the best replica in its region) or manual (wait for 'flocker volume \

@@ -11,6 +11,9 @@ pub const MAX_REPLICAS: u8 = 7;
 /// Smallest size limit: below it not even an empty database fits.
 pub const MIN_SIZE: u64 = 1024 * 1024;
 
+/// The label with a service's `fixed-primary`: `true` or `false`.
+pub const FIXED_PRIMARY: &str = "org.flocker.fixed-primary";
+
 /// The snapshot interval that stands for `never`. To older agents it is ten years.
 pub const NEVER_MS: u64 = 315_576_000_000;
 const NEVER: Duration = Duration::from_millis(NEVER_MS);

@@ -18,6 +18,7 @@ pub(crate) mod differences;
 pub mod endpoints;
 mod ensembles;
 mod groups;
+mod guesses;
 pub(crate) mod history;
 mod homes;
 mod identity;
@@ -28,6 +29,7 @@ mod names;
 pub(crate) mod rules;
 
 pub(crate) use adoption::repository;
+pub(crate) use ensembles::drop_roles;
 pub(crate) use homes::set_of;
 pub(crate) use identity::{default_name, identity};
 pub use image_volumes::ImageVolumes;

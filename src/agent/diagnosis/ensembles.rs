@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::VolumeId;
 use flocker_gossip::map::MapView;
-use flocker_gossip::model::{Failover, ProjectSpec, ServiceSpec};
+use flocker_gossip::model::{Failover, ServiceSpec};
 
 use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
 use crate::agent::finding::{Finding, Kind};
 use crate::agent::model::Decode as _;
-use crate::agent::state::{ensembles, lifecycle, updates};
+use crate::agent::state::pairs::Pair;
+use crate::agent::state::{ensembles, updates};
 use crate::api::{ServiceState, Status, VolumeStatus};
-use crate::manifest::recognition::{Candidate, needs_majority, recognize};
+use crate::manifest::recognition::needs_majority;
 
 pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
     let view = cx.map_view();
@@ -29,11 +30,16 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
                     .into_iter()
                     .chain([Kind::ServiceDown.of_service(&one.name)])
             });
-            found.extend(risk(cx, &view, &name, &all, status).map(|risk| risk.caused_by(causes)));
+            let risk = match Pair::of(&view, member) {
+                Some(pair) => super::pairs::risk(cx, &view, &pair),
+                None => risk(cx, &view, &name, &all, status),
+            };
+            found.extend(risk.map(|risk| risk.caused_by(causes)));
             found.extend(stalled_update(&view, &name, &all));
         }
     }
-    found.extend(view.projects().flat_map(|it| undeclared(&view, &it.spec)));
+    super::pairs::examine(cx, status, found);
+    found.extend(view.projects().flat_map(|it| super::undeclared::examine(&view, &it.spec)));
     found.extend(cx.network.without_primary().into_iter().map(|name| {
         let text = format!(
             "connections to {name} wait: no member passes its 'primary' test, or several do"
@@ -49,6 +55,7 @@ pub(super) fn member_volumes(view: &MapView) -> Vec<VolumeId> {
             service.options().ensemble().is_some() && !ensembles::was_setup(view, service)
         })
         .filter_map(|member| member.volume_id())
+        .filter(|id| Pair::with_primary_on(view, *id).is_none())
         .filter(|id| {
             view.volume(id).is_some_and(|volume| volume.policy.failover == Failover::Manual)
         })
@@ -147,34 +154,4 @@ fn risk(
         count - there
     );
     Some(Finding::warning(id, text).command((there > 1).then(|| "flocker rebalance".to_owned())))
-}
-
-fn undeclared(view: &MapView, project: &ProjectSpec) -> Vec<Finding> {
-    let candidate = |(key, name)| {
-        let instances = lifecycle::named(view, name);
-        let service = *instances.first()?;
-        let volume = view.volume(&service.volume_id()?)?;
-        let is_open = volume.policy.failover != Failover::Manual
-            && service.options().policy().member_of.is_none();
-        let container = service.engine.container().filter(|it| is_open && !it.options.job)?;
-        let (endpoints, settings) =
-            (project.endpoints.get(key)?, (&service.command[..], &service.environment));
-        Some((
-            (name.as_str(), volume.id),
-            Candidate::new(endpoints, container, settings, instances.len())?,
-        ))
-    };
-    let (names, candidates): (Vec<_>, Vec<_>) =
-        project.services.iter().filter_map(candidate).unzip();
-    let advice = |(kind, members): (_, Vec<usize>)| {
-        let (all, volumes): (Vec<_>, BTreeSet<_>) = members.into_iter().map(|it| names[it]).unzip();
-        let apart = if volumes.len() < all.len() { "separate volumes and " } else { "" };
-        let all = all.join(", ");
-        let text = format!(
-            "{all} seem to replicate one another, and a failover would restart one on an older snapshot: \
-                            deploy them with {apart}'x-flocker: {{member-of: {kind}}}', or with 'member-of: false' if they do not"
-        );
-        Finding::warning(Kind::MemberFailover.of_item(all), text)
-    };
-    recognize(&candidates).into_iter().map(advice).collect()
 }

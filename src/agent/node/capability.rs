@@ -44,10 +44,14 @@ pub(crate) enum Capability {
     RestorePoints = 17,
     /// They would run an isolated copy's schedules, and let it reach the outside.
     Isolation = 18,
+    /// They would start the readers of a volume with a `writer` without its files.
+    Mirrors = 19,
+    /// They cannot keep or copy a read replica's data, and hash the label of a fixed primary.
+    Pairs = 20,
 }
 
 impl Capability {
-    const LAST: Self = Self::Isolation;
+    const LAST: Self = Self::Pairs;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -65,6 +69,8 @@ impl Capability {
             Self::Operations => "record an operation",
             Self::RestorePoints => "take a restore point",
             Self::Isolation => "isolate a copy of a project",
+            Self::Mirrors => "copy a volume to its readers",
+            Self::Pairs => "recover a primary from its replica",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

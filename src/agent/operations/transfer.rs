@@ -40,6 +40,7 @@ use crate::task::SpawnBoxed as _;
 use crate::transfer::lifecycle::Lifecycle;
 use crate::transfer::link::{self, Link, Signaller, encode};
 use crate::transfer::messages::{Command, Outcome, Request, Signal, UNKNOWN_REQUEST};
+use crate::transfer::pairs::FromReplica;
 use crate::transfer::releases::Rollback;
 
 /// Time for the request to arrive, for a node to be reached, and for a short answer.
@@ -182,6 +183,8 @@ impl Coordinator {
             }
             Request::Backup(request) => Box::pin(self.backup(request)).await,
             Request::Lifecycle(request) => Box::pin(self.lifecycle(&request)).await,
+            Request::Copies(of) => encode(Box::pin(super::pairs::copies(&self.cx, &of)).await?),
+            Request::FromReplica(request) => Box::pin(self.replace_primary(request)).await,
             Request::Rollback(request) => Box::pin(self.roll_back(request)).await,
             Request::Import { volume, member, from, restart } => {
                 admission::volume(&self.cx, &volume).await?;
@@ -213,6 +216,18 @@ impl Coordinator {
     async fn roll_back(&self, request: Rollback) -> Outcome {
         let (steps, mut reported) = mpsc::channel(64);
         let working = async move { project_rollback::run(&self.cx, request, &steps).await };
+        let reporting = async {
+            while let Some(step) = reported.recv().await {
+                self.user.send(Signal::Step(step)).await;
+            }
+        };
+        encode(tokio::join!(working, reporting).0?)
+    }
+
+    /// Once it has begun, it runs to its end whatever becomes of the client.
+    async fn replace_primary(&self, request: FromReplica) -> Outcome {
+        let (steps, mut reported) = mpsc::channel(64);
+        let working = async move { super::pairs::from_replica(&self.cx, request, &steps).await };
         let reporting = async {
             while let Some(step) = reported.recv().await {
                 self.user.send(Signal::Step(step)).await;

@@ -15,7 +15,7 @@ use indicatif::HumanBytes;
 use super::operations::{blocking, spec};
 use crate::agent::catalog::selector::format_time;
 use crate::agent::context::Context;
-use crate::agent::service::gate;
+use crate::agent::service::{gate, pairs};
 use crate::agent::state::gate::{Intent, Permit};
 use crate::agent::state::groups;
 use crate::agent::state::locks::VolumeLock;
@@ -147,6 +147,9 @@ impl Session {
         check_unused(cx, &volume, &import.mode)?;
         let intent = if import.takes_turn { Intent::ReplaceData } else { Intent::RestoreProject };
         let (lock, permit) = gate::enter(cx, intent, volume.id, text).await?;
+        if import.takes_turn {
+            Box::pin(pairs::keep_replicas(cx, volume.id)).await?;
+        }
         let (cx, mode) = (Arc::clone(cx), import.mode);
         let mut session = Self {
             cx,

@@ -43,7 +43,7 @@ pub(crate) async fn run_on(
 }
 
 /// Starts an operation on another node, and returns its number.
-pub(super) async fn start_on(
+pub(crate) async fn start_on(
     cx: &Context,
     node: StoreId,
     request: &(impl serde::Serialize + Sync),
@@ -55,7 +55,7 @@ pub(super) async fn start_on(
 }
 
 /// Passes on the steps of an operation, and returns its outcome.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     cx: &Context,
     node: StoreId,
     operation: u64,
@@ -136,18 +136,18 @@ pub(crate) fn start(cx: &Arc<Context>, order: SnapshotCommand) -> u64 {
 }
 
 /// Reports the steps of an operation.
-pub(super) struct StepReporter<'a> {
+pub(crate) struct StepReporter<'a> {
     cx: &'a Context,
     progress: mpsc::Sender<Progress>,
     began: flocker_base::BootTime,
 }
 
 impl<'a> StepReporter<'a> {
-    pub(super) fn new(cx: &'a Context, progress: mpsc::Sender<Progress>) -> Self {
+    pub(crate) fn new(cx: &'a Context, progress: mpsc::Sender<Progress>) -> Self {
         Self { cx, progress, began: cx.now() }
     }
 
-    pub(super) fn step(&self, step: &str, text: &str) {
+    pub(crate) fn step(&self, step: &str, text: &str) {
         let elapsed_ms = millis(self.cx.now().saturating_since(self.began));
         let (step, text) = (step.to_owned(), text.to_owned());
         let line = Progress { step, text, state: StepState::Started, elapsed_ms };

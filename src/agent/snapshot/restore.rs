@@ -14,7 +14,7 @@ use super::changed;
 use super::operations::{StepReporter, blocking, leads, spec};
 use crate::agent::catalog::selector::format_time;
 use crate::agent::context::Context;
-use crate::agent::service::{gate, updates};
+use crate::agent::service::{gate, pairs, updates};
 use crate::agent::state::gate::{Intent, Permit};
 use crate::agent::state::{backups, groups};
 use crate::agent::volume::services;
@@ -35,6 +35,7 @@ pub(super) async fn while_stopped<F: Future<Output = Result<VolumeChanged, ApiEr
 ) -> Result<VolumeChanged, ApiError> {
     leads(cx, volume)?;
     let (lock, permit) = gate::enter(cx, Intent::ReplaceData, volume.id, what).await?;
+    let replicas_kept = Box::pin(pairs::keep_replicas(cx, volume.id)).await?;
     leads(cx, volume)?;
     let service = cx.active_with(volume.id).into_iter().next();
     // A service that was removed a moment ago may still run.
@@ -80,6 +81,7 @@ pub(super) async fn while_stopped<F: Future<Output = Result<VolumeChanged, ApiEr
     refreshed.map_err(|e| ApiError::internal(e.to_string()))?;
     // Another node may have taken over meanwhile, with the previous data.
     leads(cx, volume)?;
+    done.warnings.extend(replicas_kept);
     done.warnings.extend(warning);
     Ok(done)
 }

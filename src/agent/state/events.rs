@@ -33,12 +33,14 @@ const MAX_FILE: u64 = 16 << 20;
 const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 /// Events whose kind begins so are passed on to the other nodes, which cannot observe them.
-const SHARED: [&str; 9] = [
+const SHARED: [&str; 11] = [
     "certificate.",
     "move.undone",
     "node.availability",
     "placement.",
     "pool.",
+    "service.data-kept",
+    "service.replaced",
     "snapshots.",
     "volume.expired",
     "volume.promoted",

@@ -3,7 +3,7 @@
 //! Dropping a guard releases what it holds.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, VolumeId};
@@ -48,6 +48,7 @@ const PLACING: usize = 64;
 struct LockTable {
     volumes: HashMap<VolumeId, Operation>,
     stepping: BTreeSet<VolumeId>,
+    recovering: HashMap<VolumeId, Weak<()>>,
     next: u64,
 }
 
@@ -93,6 +94,15 @@ impl VolumeLocks {
     pub(crate) fn begin_step(&self, volume: VolumeId) -> Option<StepGuard> {
         let is_free = self.lock().stepping.insert(volume);
         is_free.then(|| StepGuard { locks: self.clone(), volume })
+    }
+
+    /// Excludes other recoveries of the volume, which lock it only for some steps. `None` while one is under way.
+    pub(crate) fn begin_recovery(&self, volume: VolumeId) -> Option<Arc<()>> {
+        let mut held = self.lock();
+        held.recovering.retain(|_, guard| guard.strong_count() > 0);
+        let guard = (!held.recovering.contains_key(&volume)).then(Arc::default)?;
+        held.recovering.insert(volume, Arc::downgrade(&guard));
+        Some(guard)
     }
 
     pub(crate) fn has_step(&self, volume: VolumeId) -> bool {

@@ -15,10 +15,11 @@ use super::one_off::quiesce::{freezer, unlisted};
 use super::{emptying, members, storage};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
-use crate::agent::service::{bundles, gate, images, secrets, updates};
+use crate::agent::service::{bundles, gate, images, pairs, secrets, updates};
 use crate::agent::state::gate::Permit;
 use crate::agent::state::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
+use crate::agent::state::pairs::is_stop_pending;
 use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
 
@@ -129,6 +130,10 @@ pub(super) async fn start(
     let Some(service) = cx.active_with(volume).into_iter().find(|it| it.id == service) else {
         return Ok(());
     };
+    if is_stop_pending(&cx.map_view(), &service) {
+        tokio::time::sleep(BLOCKED_RETRY).await;
+        return Ok(());
+    }
     let started = start_as(cx, (spec, epoch), &service, folder).await;
     if let Err(StepError::Blocked(obstacle)) = &started {
         // This is no failure: a job ends, and a member changes the volume when it restarts.
@@ -157,6 +162,8 @@ async fn start_as(
     refuse_duplicate(cx, service, volume).await?;
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
+    let kept = Box::pin(pairs::keep_if_promoted(cx, service)).await;
+    kept.map_err(|error| StepError::Unfit(error.message))?;
     let changed = Box::pin(storage::change_if_chosen(cx, (spec, epoch), service)).await;
     // The job that is in the way may need this service, which can run where its data is meanwhile.
     let is_deferred = matches!(changed, Err(StepError::Blocked(_)));

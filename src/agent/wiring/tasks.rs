@@ -66,6 +66,7 @@ impl Agent {
             Ok(())
         });
         self.spawn("releases", crate::agent::operations::deployment::converge::watch);
+        self.spawn("pairs", maintenance::pairs::run);
         self.spawn("waiting edits", volume::pending_edits::run);
         if let Some((address, listener)) = http {
             self.spawn_ingress(address, Arc::new(listener), options.https_port);

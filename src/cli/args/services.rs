@@ -152,7 +152,14 @@ pub(in crate::cli) struct Replace {
     /// Start on the newest snapshot, without the writes that the member acknowledged since.
     #[arg(long, group = "data")]
     from_snapshot: bool,
-    /// A node with a replica of its volume [default: the one with the fewest members].
+    /// Start a fixed primary on a copy of its read replica's data, also if that was promoted.
+    #[arg(long, group = "data")]
+    pub(in crate::cli) from_replica: bool,
+    /// The read replica for --from-replica [default: the one with the newest data].
+    #[arg(long, value_name = "SERVICE", value_parser = Spelled::service)]
+    #[arg(conflicts_with_all = ["empty", "from_snapshot"])]
+    pub(in crate::cli) replica: Option<Spelled>,
+    /// Its new node; --from-snapshot needs a replica of its volume there [default: the one with the fewest members].
     #[arg(long)]
     pub(in crate::cli) node: Option<Name>,
     /// Do not prompt for confirmation.

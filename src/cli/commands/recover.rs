@@ -85,7 +85,7 @@ fn describe(plan: &RecoveryPlan, args: &Recover) -> String {
                 time(at)
             ),
             (None, _, Some(member)) => format!(
-                "stays down; add --with-members, or afterwards run 'flocker service replace {member}'"
+                "stays down; afterwards run 'flocker service replace {member}', as status advises"
             ),
             (None, _, None) => "CANNOT BE RECOVERED: no live node has a replica".to_owned(),
         };

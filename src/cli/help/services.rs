@@ -128,10 +128,16 @@ reports why it is not.";
 
 pub(in crate::cli) fn service_replace() -> String {
     page(
-        &[(
-            "Have a new member copy the data from its peers:",
-            "flocker service replace db2 --empty",
-        )],
+        &[
+            (
+                "Have a new member copy the data from its peers:",
+                "flocker service replace db2 --empty",
+            ),
+            (
+                "Recover a lost primary with all that its read replica has:",
+                "flocker service replace db --from-replica",
+            ),
+        ],
         &[NoAgent, NotFound, Fenced],
     )
 }

@@ -8,13 +8,15 @@ use super::section::{self, Section};
 use super::service::{self, Service};
 use crate::error::Problem;
 use crate::keys::SERVICE_FLOCKER;
+use crate::policy::FIXED_PRIMARY;
 use crate::read;
 use crate::schedule::ZonedSchedule;
 use crate::yaml::{Node, Value};
 
 /// The most database users that a service may name.
 const MAX_PASSWORD_FILES: usize = 64;
-const NEUTRAL_KEYS: [&str; 5] = ["direct", "docker-socket", "member-of", "primary", "schedule"];
+const NEUTRAL_KEYS: [&str; 6] =
+    ["direct", "docker-socket", "fixed-primary", "member-of", "primary", "schedule"];
 const MAX_HEALTH_PATH: usize = 1024;
 
 /// Adds the extension's settings to a service whose other keys have been read.
@@ -92,6 +94,8 @@ fn membership(fields: &mut Section, spec: &mut ContainerSpec, log: &mut Log) {
         Ok(true) => Err(section::invalid(node, path, "a name, or false", "db")),
         Err(_) => host_name(node, path),
     });
+    let is_fixed = fields.flag("fixed-primary", log);
+    spec.options.set_label(FIXED_PRIMARY, is_fixed.map(|is_fixed| is_fixed.to_string()));
     let primary = fields.take("primary").map(|entry| {
         let (mut keys, mut primary) =
             (Section::open(entry.value, &fields.at("primary"), log), Primary::default());

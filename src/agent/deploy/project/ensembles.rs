@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flocker_base::Name;
 use flocker_base::clock::millis;
 use flocker_gossip::model::{Failover, ServiceSpec, VolumePolicy};
 
@@ -9,19 +10,19 @@ use super::{Resolver, bad};
 use crate::agent::model::Decode as _;
 use crate::agent::routing::networks::host_names;
 use crate::api::ApiError;
-use crate::manifest::policy::NEVER_MS;
-use crate::manifest::recognition::needs_majority;
+use crate::manifest::policy::{FIXED_PRIMARY, NEVER_MS};
+use crate::manifest::recognition::{Guess, needs_majority};
 use crate::manifest::{Deployment, ServiceDraft};
 
 /// A member's snapshots only shorten its moves and replace it, so they are rare.
 const SNAPSHOT_EVERY_MS: u64 = 300_000;
 
-fn listed(deployment: &Deployment, members: &[usize]) -> String {
+pub(super) fn listed(deployment: &Deployment, members: &[usize]) -> String {
     Vec::from_iter(members.iter().map(|it| deployment.services[*it].name.as_str())).join(", ")
 }
 
 /// Why these services cannot be members.
-fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
+pub(super) fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
     let (mut volumes, mut primaries) = (BTreeSet::new(), BTreeSet::new());
     for ServiceDraft { name, volume, engine, .. } in
         members.iter().map(|it| &deployment.services[*it])
@@ -29,7 +30,8 @@ fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
         let Some(volume) = volume else { return Some(format!("{name} has no volume")) };
         if !volumes.insert(volume) {
             return Some(format!(
-                "{name} shares a volume, and so its node, with another of them: before the first deployment, add ':ro' to the relative paths that they share, and give each its own volumes"
+                "{name} shares a volume, and so its node, with another of them: {}",
+                super::guesses::unshare(deployment, members)
             ));
         }
         let failover = deployment
@@ -45,8 +47,21 @@ fn contradiction(deployment: &Deployment, members: &[usize]) -> Option<String> {
     (primaries.len() > 1).then(|| "they do not all have the same 'primary' name".to_owned())
 }
 
+/// An older agent would restart a service for the label of its role. Returns warnings.
+pub(crate) fn drop_roles(deployment: &mut Deployment, old_node: &Name) -> Vec<String> {
+    let drop_role = |draft: &mut ServiceDraft| {
+        draft.engine.options().fixed_primary()?;
+        draft.engine.options_mut()?.set_label(FIXED_PRIMARY, None);
+        Some(format!(
+            "'fixed-primary' of {} is not stored while node {old_node} runs an older release: deploy again after its upgrade",
+            draft.name
+        ))
+    };
+    deployment.services.iter_mut().filter_map(drop_role).collect()
+}
+
 impl Resolver<'_> {
-    fn deployed(&self, draft: &ServiceDraft) -> Option<&ServiceSpec> {
+    pub(super) fn deployed(&self, draft: &ServiceDraft) -> Option<&ServiceSpec> {
         self.mesh.services(self.record.services.get(&draft.name)?).first().copied()
     }
 
@@ -70,6 +85,9 @@ impl Resolver<'_> {
                 .filter(|it| !it.is_empty())
                 .inspect(|it| ensembles.entry(*it).or_default().push(index));
         }
+        for members in ensembles.values() {
+            self.assign_roles(deployment, members)?;
+        }
         let notes = ensembles.iter().map(|(name, members)| self.check(deployment, name, members));
         let notes = notes.collect::<Result<_, _>>()?;
         for (index, name) in names.into_iter().enumerate() {
@@ -78,62 +96,40 @@ impl Resolver<'_> {
         Ok(notes)
     }
 
-    /// The clusters that the loader has recognized, without their services that keep no data.
-    fn recognized(
-        &self,
-        deployment: &Deployment,
-        names: &[Option<String>],
-    ) -> Vec<(String, Vec<usize>)> {
-        let mut clusters: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (index, draft) in self.request.project.deployment.services.iter().enumerate() {
-            if let Some(cluster) = draft.engine.options().setup().recognized {
-                clusters.entry(cluster).or_default().push(index);
-            }
-        }
-        let with_data = |((name, size), mut members): ((String, usize), Vec<usize>)| {
-            let is_partial = members.len() < size;
-            members.retain(|index| {
-                let draft = &deployment.services[*index];
-                draft.volume.is_some()
-                    && !draft.engine.options().job
-                    && names[*index].as_deref() != Some("")
-            });
-            (is_partial || self.size(deployment, &members) > 1).then_some((name, members))
-        };
-        clusters.into_iter().filter_map(with_data).collect()
-    }
-
     /// The number of these services' instances.
-    fn size(&self, deployment: &Deployment, members: &[usize]) -> usize {
+    pub(super) fn size(&self, deployment: &Deployment, members: &[usize]) -> usize {
         let sizes = members.iter().map(|it| self.sets.get(&deployment.services[*it].name));
         sizes.map(|it| usize::from(it.copied().unwrap_or(1))).sum()
     }
 
-    fn add_recognized(&mut self, deployment: &Deployment, names: &mut [Option<String>]) {
-        for (kind, members) in self.recognized(deployment, names) {
-            let undecided: Vec<_> =
-                members.iter().copied().filter(|it| names[*it].is_none()).collect();
-            let is_deployed =
-                undecided.iter().any(|it| self.deployed(&deployment.services[*it]).is_some());
-            let deployed = || {
-                is_deployed.then(|| {
-                    format!("they are deployed already; add 'x-flocker: {{member-of: {kind}}}'")
-                })
-            };
-            if let Some(why) = contradiction(deployment, &members)
-                .or_else(deployed)
-                .filter(|_| !undecided.is_empty())
-            {
-                let all = listed(deployment, &members);
-                self.warnings.push(format!("{all} seem to replicate one another, but can fail over to an older snapshot: {why}"));
-                continue;
+    /// Labels the fixed primary among these members, as declared or recognized.
+    fn assign_roles(&self, deployment: &mut Deployment, members: &[usize]) -> Result<(), ApiError> {
+        let label = |index: usize| deployment.services[index].engine.options().fixed_primary();
+        let mut primaries = members.to_vec();
+        if members.iter().any(|index| label(*index).is_some()) {
+            primaries.retain(|index| label(*index) == Some(true));
+        } else {
+            primaries.retain(|index| {
+                let draft = &self.request.project.deployment.services[*index];
+                let options = draft.engine.options();
+                Guess::of(options).primary.as_ref() == Some(&draft.name)
+                    && options.policy().primary.is_none()
+            });
+            if self.size(deployment, &primaries) > 1 {
+                return Ok(());
             }
-            let numbered = (1..=names.len() + 1)
-                .map(|n| if n == 1 { kind.clone() } else { format!("{kind}-{n}") });
-            let unused = numbered.filter(|it| names.iter().flatten().all(|taken| taken != it));
-            let name = members.iter().filter_map(|it| names[*it].clone()).chain(unused).next();
-            undecided.into_iter().for_each(|it| names[it].clone_from(&name));
         }
+        if self.size(deployment, &primaries) > 1 {
+            let all = listed(deployment, &primaries);
+            return Err(bad(format!("{all} would be several fixed primaries of one database"))
+                .hint("set 'fixed-primary' on one service, which has one instance"));
+        }
+        for index in primaries {
+            if let Some(options) = deployment.services[index].engine.options_mut() {
+                options.set_label(FIXED_PRIMARY, Some(true.to_string()));
+            }
+        }
+        Ok(())
     }
 
     fn check(
@@ -179,6 +175,14 @@ impl Resolver<'_> {
             )),
             _ => {}
         }
+        if let Some(fixed) =
+            drafts.clone().find(|it| it.engine.options().fixed_primary() == Some(true))
+        {
+            return Ok(format!(
+                "members of {name}: {all}. They stay apart. {0} is a fixed primary: without its node, writes stop until 'flocker service replace {0} --from-replica'",
+                fixed.name
+            ));
+        }
         let is_checked = drafts.filter_map(|it| it.engine.container()).all(|it| it.check.is_some());
         let advice = if is_checked {
             ""
@@ -200,9 +204,13 @@ impl Resolver<'_> {
             (&mut deployment.services[index], name.as_ref().is_some_and(|it| !it.is_empty()));
         let before = self.deployed(draft).map(|it| it.options().ensemble().is_some());
         let was_plain = self.deployed(draft).and_then(|it| it.options().setup().plain_directory);
+        let is_fixed = draft.engine.options().fixed_primary() == Some(true);
+        let was_fixed =
+            self.deployed(draft).and_then(|it| it.options().fixed_primary()) == Some(true);
         let Some(options) = draft.engine.options_mut() else { return Ok(()) };
-        if !is_member && options.policy().primary.is_some() {
-            return Err(bad(format!("service {} has 'primary', but is no member", draft.name))
+        if !is_member && (is_fixed || options.policy().primary.is_some()) {
+            let key = if is_fixed { "fixed-primary" } else { "primary" };
+            return Err(bad(format!("service {} has '{key}', but is no member", draft.name))
                 .hint("add 'member-of' to its 'x-flocker'"));
         }
         options.change_behaviour(|it| {
@@ -226,19 +234,21 @@ impl Resolver<'_> {
         } else if before == Some(true) && policy.snapshot_every_ms != Some(NEVER_MS) {
             policy.failover.get_or_insert(Failover::Auto);
         }
-        if is_member && before.is_none() {
+        // A fixed primary has the snapshots and replicas of a single container.
+        let has_rare_snapshots = is_member && !is_fixed;
+        if has_rare_snapshots && before.is_none() {
             policy.remote_replicas.get_or_insert(0);
         }
         if policy.snapshot_every_ms.or(policy.lag_limit_ms).is_some() {
             return Ok(());
         }
-        if is_member && is_plain == Some(true) {
+        if has_rare_snapshots && is_plain == Some(true) {
             // A snapshot of a plain directory freezes the member, which could start an election.
             policy.snapshot_every_ms = Some(NEVER_MS);
-        } else if is_member && (before.is_none() || is_plain.is_some()) {
+        } else if has_rare_snapshots && (before.is_none() || is_plain.is_some()) {
             (policy.snapshot_every_ms, policy.lag_limit_ms) =
                 (Some(SNAPSHOT_EVERY_MS), Some(4 * SNAPSHOT_EVERY_MS));
-        } else if !is_member && before == Some(true) {
+        } else if !has_rare_snapshots && !was_fixed && before == Some(true) {
             let usual = VolumePolicy::for_new_volume();
             (policy.snapshot_every_ms, policy.lag_limit_ms) =
                 (Some(millis(usual.snapshot_interval)), Some(millis(usual.lag_limit)));

@@ -101,6 +101,7 @@ pub(crate) fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
     }
     add_options(&mut lines, service, volume);
     add_policy(&mut lines, service.options().policy());
+    lines.add_some("fixed-primary", service.options().fixed_primary().map(word));
     lines.add_some("health", service.health_path.clone());
     lines.add("stop_grace_period", &span(service.stop_grace));
     lines.0
@@ -147,6 +148,13 @@ fn add_policy(lines: &mut Lines, policy: Policy) {
 /// A container's mounts and lifecycle.
 fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
     let options = service.options();
+    let mirrors = options.mirrors();
+    for (target, key) in &mirrors.reads {
+        lines.add(&format!("mount {target}"), &format!("copy of {key} (read-only)"));
+    }
+    for (key, target) in &mirrors.writes {
+        lines.add(&format!("writer of {key}"), target);
+    }
     for mount in &options.mounts {
         let files = mount.bundle().map(|id| format!("deployed files {id:.12}"));
         let part = mount.part().map(|part| {

@@ -45,11 +45,28 @@ fn deployed_services_become_members_only_by_the_key() {
 }
 
 #[test]
+fn only_a_fixed_primary_keeps_frequent_snapshots() {
+    let declared = PAIR.replacen("KEYS", "KEYS, fixed-primary: true", 1).replace("redis", "other");
+    for (request, is_fixed) in [
+        (pair(""), true),
+        (pair("fixed-primary: false"), false),
+        (load("shop", &declared.replace("KEYS", "member-of: db")), true),
+    ] {
+        let (resolved, plan) = World::default().deploy(&request).expect("deploys");
+        let [a, b] = [0, 1].map(|index| plan.volumes[index].policy.snapshot_interval);
+        assert_eq!(a < b, is_fixed);
+        assert_eq!(resolved.notes.concat().contains("a is a fixed primary"), is_fixed);
+    }
+}
+
+#[test]
 fn a_contradictory_declaration_is_refused() {
     let declared = PAIR.replace("KEYS", "member-of: db");
     for (from, to, cause) in [
         ("'b:/data'", "", "b has no volume"),
         ("'b:/data'", "'a:/data'", "shares a volume"),
+        (": db", ": db, fixed-primary: true", "several fixed primaries"),
+        (": db", ": false, fixed-primary: true", "is no member"),
         ("{a: ,", "{a: {x-flocker: {failover: auto}},", "automatic failover"),
         ("db}}", "db, primary: {name: main, test: x}}}", "the same 'primary'"),
         (": db", ": db, primary: {name: a, test: x}", "a service has the name 'a'"),
@@ -67,6 +84,7 @@ fn configured(names: &str, config: &str) -> ProjectRequest {
         format!("  {name}: {{image: redis, volumes: [/data, './redis.conf:/redis.conf']}}\n")
     };
     let text = format!("services:\n{}", names.chars().map(service).collect::<String>());
+    let text = text.replace("redis,", "redis, environment: {SEEDS: 'a,b'},");
     load_files("shop", &[("compose.yaml", &text), ("redis.conf", config)])
 }
 

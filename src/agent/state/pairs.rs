@@ -1,0 +1,82 @@
+//! What the map says of pairs: ensembles that elect nothing, with a fixed primary and its read replicas. Pure.
+
+use flocker_base::VolumeId;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::ServiceSpec;
+
+use super::annotations::PROMOTED_REPLICA;
+use super::{ensembles, lifecycle, snapshot_names};
+use crate::agent::deploy::project::unit;
+use crate::agent::model::Decode as _;
+use crate::manifest::recognition::{Candidate, fixed_primary};
+
+/// Begins the name of a replica's snapshot that may have writes which the primary lacks.
+pub(crate) const BEFORE_RESYNC: &str = "before-resync-";
+
+pub(crate) struct Pair<'a> {
+    pub(crate) primary: &'a ServiceSpec,
+    pub(crate) replicas: Vec<&'a ServiceSpec>,
+}
+
+impl<'a> Pair<'a> {
+    /// The pair that a service belongs to, in either role.
+    pub(crate) fn of(view: &'a MapView, service: &ServiceSpec) -> Option<Self> {
+        service.options().ensemble()?;
+        let mut replicas = ensembles::siblings(view, service);
+        let labels = Vec::from_iter(replicas.iter().map(|member| member.options().fixed_primary()));
+        let index = match labels.iter().position(|label| *label == Some(true)) {
+            Some(index) => index,
+            None if labels.contains(&Some(false)) => return None,
+            None => recognized(view, &replicas)?,
+        };
+        Some(Self { primary: replicas.remove(index), replicas })
+    }
+
+    /// The pair whose primary uses this volume.
+    pub(crate) fn with_primary_on(view: &'a MapView, volume: VolumeId) -> Option<Self> {
+        let pair = Self::of(view, ensembles::member_with(view, volume)?)?;
+        (pair.primary.volume_id() == Some(volume)).then_some(pair)
+    }
+}
+
+/// The primary among members without a label, as release 0.3 deployed them.
+fn recognized(view: &MapView, members: &[&ServiceSpec]) -> Option<usize> {
+    let first = members.first().filter(|first| first.options().policy().primary.is_none())?;
+    let project =
+        view.projects().find(|project| project.services.values().any(|own| own == unit(first)))?;
+    let candidates = project.services.iter().filter_map(|(key, name)| {
+        let instances = lifecycle::named(view, name);
+        let service = *instances.first()?;
+        let settings = (&service.command[..], &service.environment);
+        let container = service.engine.container()?;
+        let index = members.iter().position(|member| member.id == service.id);
+        Some((
+            index,
+            Candidate::of(project.endpoints.get(key)?, container, settings, instances.len()),
+        ))
+    });
+    let (indices, all): (Vec<_>, Vec<_>) = candidates.unzip();
+    let own = Vec::from_iter((0..all.len()).filter(|at| indices[*at].is_some()));
+    indices[fixed_primary(&all, &own)?]
+}
+
+/// Whether its node has found that a read replica accepts writes.
+pub(crate) fn is_promoted(view: &MapView, replica: &ServiceSpec) -> bool {
+    PROMOTED_REPLICA.readable(view, &replica.id) == Some(true)
+}
+
+/// The names of a replica's [`BEFORE_RESYNC`] snapshots.
+pub(crate) fn kept_snapshots(view: &MapView, volume: VolumeId) -> Vec<String> {
+    let names = snapshot_names::given(view, volume).into_iter().map(|(name, _)| name);
+    names.filter(|name| name.starts_with(BEFORE_RESYNC)).collect()
+}
+
+/// Whether this node has yet to apply a request to stop a member.
+pub(crate) fn is_stop_pending(view: &MapView, member: &ServiceSpec) -> bool {
+    member.options().ensemble().is_some()
+        && view
+            .pending()
+            .filter(|(_, edit)| edit.refused.is_none())
+            .filter_map(|(_, edit)| edit.amendment.wanted::<ServiceSpec>())
+            .any(|wanted| wanted.id == member.id && wanted.stopped)
+}
