@@ -23,7 +23,9 @@ use crate::agent::context::placement::{
 use crate::agent::migration;
 use crate::agent::placement::moves::{Cluster, Unit, must_leave};
 use crate::agent::placement::pressure::remaining_rest;
+use crate::agent::service::turns::is_outdated;
 use crate::agent::state::balance::in_turn;
+use crate::agent::state::ensembles::member_with;
 use crate::agent::state::gate::Intent;
 use crate::api::{ApiError, Destination, ErrorCode, MoveRequest};
 
@@ -130,6 +132,12 @@ fn start_one(cx: &Arc<Context>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()
         unit.avoid = failures.get(&unit.volume).map(|it| it.targets.clone()).unwrap_or_default();
         let before = unit.clone();
         unit.home = unit.home.filter(|it| is_steady(cx, *it));
+        // The move would be refused after its copy, and hold the update up until then.
+        if member_with(&cx.map_view(), before.volume).is_some_and(|member| is_outdated(cx, member))
+        {
+            note_failure(cx, &before, "its update is pending".to_owned());
+            continue;
+        }
         if let Some(first) = cluster.goes_first(index) {
             note_failure(cx, &before, format!("{} moves first", first.name));
             continue;

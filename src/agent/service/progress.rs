@@ -21,6 +21,7 @@ use crate::agent::context::Context;
 use crate::agent::context::lookup::remote_master;
 use crate::agent::context::rpc_client::call_peer;
 use crate::agent::deploy::project::unit;
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::Request;
 use crate::agent::state::annotations::UNHEALTHY;
 use crate::agent::state::lifecycle::{self, Run};
@@ -101,7 +102,8 @@ async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
         let is_related = !spec.options().depends_on.is_empty() || awaited.contains(unit(spec));
         let is_unknown =
             lifecycle::listens(&view, spec) != Some(true) && lifecycle::may_be_worker(spec);
-        let is_tracked = is_related || !instance.may_take.is_zero();
+        let is_tracked =
+            is_related || !instance.may_take.is_zero() || spec.options().ensemble().is_some();
         if !(is_tracked || is_unknown) || !monitor::is_current(cx, spec, &instance) {
             continue;
         }

@@ -17,7 +17,7 @@ use crate::agent::context::capabilities::Capability;
 use crate::agent::context::{Context, capabilities};
 use crate::agent::model::Decode as _;
 use crate::agent::rpc::{self, AddedRequest, MemberState};
-use crate::agent::service::gate;
+use crate::agent::service::{gate, resizing};
 use crate::agent::state::gate::{Facts, Intent, Obstacle, may_disrupt};
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::state::turns::{Claim, Grant, Member, Wait};
@@ -30,6 +30,10 @@ const SETTLE: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a restart keeps the turn if the new instance becomes neither healthy nor unhealthy.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// The least time that a member has to become healthy before it counts as stalled.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A member that is down after this many failures counts as failing.
+const MAX_FAILURES: u64 = 3;
 
 /// The pause varies, so that two nodes that have withdrawn do not claim at once again.
 pub(super) async fn pause(cx: &Context) {
@@ -49,6 +53,11 @@ fn wants_restart(cx: &Context, service: &ServiceSpec) -> bool {
     !cx.is_current(&service) && cx.is_active(&service) && cx.images.suffice_for(&service)
 }
 
+/// Whether a local member has yet to restart for its pending update.
+pub(crate) fn is_outdated(cx: &Context, service: &ServiceSpec) -> bool {
+    updates::pending(&cx.map_view(), service).is_some() && !cx.is_current(service)
+}
+
 fn is_broken(cx: &Context, instance: &Instance) -> bool {
     let condition = cx.readiness.condition(instance.service, instance.epoch);
     condition.is_unhealthy()
@@ -63,6 +72,17 @@ fn serves(cx: &Context, id: ServiceId) -> bool {
 fn has_failed(cx: &Context, id: ServiceId, earlier_failures: u64) -> bool {
     cx.readiness.failures(id) > earlier_failures
         || instance(cx, id).is_some_and(|it| cx.readiness.condition(id, it.epoch).is_unhealthy())
+}
+
+fn is_stalled(cx: &Context, instance: &Instance) -> bool {
+    is_broken(cx, instance) && cx.now() >= instance.started + instance.may_take.max(JOIN_TIMEOUT)
+}
+
+fn is_failing(cx: &Context, id: ServiceId) -> bool {
+    match instance(cx, id) {
+        Some(instance) => cx.readiness.condition(id, instance.epoch).is_unhealthy(),
+        None => cx.readiness.failures(id) >= MAX_FAILURES,
+    }
 }
 
 /// Whether the successor of the instance that got this turn is still starting.
@@ -87,6 +107,7 @@ pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
     let continues =
         pending.as_ref().is_some_and(|it| it.policy.failure_action == FailureAction::Continue)
             && has_failed(cx, id, 0);
+    let steps_down = locked(&cx.turns.stepping_down).contains(&id);
     MemberState {
         is_up: healthy_for >= Some(SETTLE),
         is_claimed,
@@ -98,12 +119,15 @@ pub(crate) fn state(cx: &Context, id: ServiceId) -> MemberState {
             && pending.is_some()
             && cx.readiness.failures(id) > 0
             && !serves(cx, id),
+        is_stalled: instance(cx, id).is_some_and(|own| is_stalled(cx, &own)),
+        is_failing: !is_claimed && is_failing(cx, id),
+        has_stepped_down: steps_down && runs && is_new,
         pending: pending.map(|it| it.update.id),
         failed: updates::rolled_back(&view, service).map(|(update, _)| update.id),
     }
 }
 
-async fn ask(cx: &Context, member: &ServiceSpec) -> Option<MemberState> {
+pub(super) async fn ask(cx: &Context, member: &ServiceSpec) -> Option<MemberState> {
     let has_ended = member.stopped || matches!(cx.phase(member), Phase::Exited(_));
     let (_, node) =
         cx.masters.of(member.volume_id()?).filter(|(_, node)| !has_ended && cx.is_live(*node))?;
@@ -118,7 +142,10 @@ async fn ask(cx: &Context, member: &ServiceSpec) -> Option<MemberState> {
     rpc::decode(&cx.wire.call(node, Kind::Agent, request, ANSWER_TIMEOUT).await.ok()?).ok()
 }
 
-async fn ask_others(cx: &Context, service: &ServiceSpec) -> Vec<(Name, Option<MemberState>)> {
+pub(super) async fn ask_others(
+    cx: &Context,
+    service: &ServiceSpec,
+) -> Vec<(Name, Option<MemberState>)> {
     let (view, mut asked) = (cx.map_view(), Vec::new());
     for other in ensembles::siblings(&view, service) {
         asked.extend(
@@ -153,10 +180,11 @@ pub(super) async fn consult(cx: &Context, service: &ServiceSpec, claim: Claim) -
         is_broken: instance(cx, service.id).is_none_or(|it| is_broken(cx, &it)),
         serves: serves(cx, service.id),
         is_primary: cx.network.is_primary(service.id),
-        is_outdated: pending.is_some() && !cx.is_current(service),
+        is_outdated: is_outdated(cx, service),
         is_reversible: pending.is_some_and(|it| it.update.reversible),
         ignores_failures: updates::policy(&view, service.id).failure_action
             == FailureAction::Continue,
+        resizing: resizing::shrink(cx, service).and_then(|shrink| shrink.majority_wait(&others)),
         others,
     }
 }
@@ -178,6 +206,7 @@ async fn run(cx: Arc<Context>) {
     loop {
         pause(&cx).await;
         cx.turns.expire(cx.now());
+        resizing::step_down(&cx);
         let (view, mut outdated) = (cx.map_view(), locked(&cx.instances).clone());
         outdated.retain(|it| {
             view.service(&it.service)
@@ -221,7 +250,7 @@ async fn try_restart(
     let is_due = wants_restart(cx, service);
     // A member that cannot restart yet only follows the others' updates, under a claim that nobody sees.
     let claim = if is_due { cx.turns.claim(service.id) } else { Claim::default() };
-    let member = consult(cx, service, claim).await;
+    let mut member = consult(cx, service, claim).await;
     let view = cx.map_view();
     concurrent.extend(member.others.iter().filter_map(|(_, state)| state.as_ref()?.pending));
     if let Some(own) = updates::pending(&view, service).filter(|it| it.update.reversible)
@@ -237,6 +266,7 @@ async fn try_restart(
     if !is_due {
         return;
     }
+    resizing::order_restart(cx, service, &mut member);
     let facts = Facts { claimant: Some(member), ..gate::facts(cx, instance.volume, |_| true) };
     match may_disrupt(&facts, Intent::Restart) {
         Ok(permit) => {

@@ -185,7 +185,12 @@ impl Obstacle {
 
     /// Whether an operation waits a while for it to pass.
     pub(crate) const fn is_awaited(&self, intent: Intent) -> bool {
-        matches!(self, Self::Turn(..)) || (self.is_work() && intent.sets_data_back())
+        match self {
+            // A move waits with the volume's lock, which would hold that update up.
+            Self::Turn(_, Wait::Outdated) => !matches!(intent, Intent::Move | Intent::MoveForLoad),
+            Self::Turn(..) => true,
+            _ => self.is_work() && intent.sets_data_back(),
+        }
     }
 
     /// The error for the operator, with the way round it.
@@ -204,9 +209,9 @@ impl Obstacle {
             Self::Turn(..) if !intent.sets_data_back() => {
                 error.hint("wait for the other members, or risk an outage with 'flocker move --force'")
             }
-            Self::Turn(member, _) | Self::MemberDown { member, .. } => error.hint(format!(
-                "wait for the other members, or risk an outage and lost writes by stopping it first: flocker service stop {member}"
-            )),
+            Self::Turn(..) | Self::MemberDown { .. } => error.hint(
+                "wait for the other members, or take all of them back together: flocker rollback --all --data",
+            ),
         }
     }
 }

@@ -20,6 +20,7 @@ pub(crate) mod schedule;
 
 use super::instance::limits;
 use super::isolation;
+use super::mirrors;
 use super::readiness::{self, add_fields};
 use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::number_of;
@@ -72,13 +73,15 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
     }
     let (own, revision) = (progress(view, service.id), revision(service));
     // Turns order the updates of members. If a sick one waited for a sibling, each would wait for the other.
+    // A new member starts before their updates, so it needs only a sibling's previous revision.
+    let is_update = own.fallback.as_ref().is_some_and(|(of, _)| *of == revision);
     let takes_turns_with = |other: &Dependency| {
-        own.fallback.as_ref().is_some_and(|(of, _)| *of == revision)
-            && service.options().ensemble().is_some_and(|name| {
-                named(view, &other.service)
-                    .iter()
-                    .any(|it| it.options().ensemble().as_ref() == Some(&name))
+        service.options().ensemble().is_some_and(|name| {
+            named(view, &other.service).iter().any(|sibling| {
+                sibling.options().ensemble().as_ref() == Some(&name)
+                    && (is_update || worked_before_update(view, sibling.id))
             })
+        })
     };
     match own.exited {
         Some((exited, code)) if exited == revision && policy(service) != RestartPolicy::Always => {
@@ -100,6 +103,11 @@ pub(crate) fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
             .cloned()
             .map_or(Phase::Active, Phase::Waiting),
     }
+}
+
+fn worked_before_update(view: &MapView, service: ServiceId) -> bool {
+    let known = progress(view, service);
+    known.healthy.is_some() && known.update.is_some_and(|update| update.reversible)
 }
 
 /// The definition that is to run in place of a service whose update waits, if one is.
@@ -170,13 +178,17 @@ fn is_met(view: &MapView, dependency: &Dependency, is_optional: bool) -> bool {
                 || known.exited.is_some_and(|(exited, _)| exited == revision)
                 || (dependency.condition == Condition::Healthy && is_unhealthy(view, service))
         };
-        known.exited == Some((revision, 0))
-            || (is_optional && has_failed())
+        let has_succeeded = known.exited == Some((revision, 0))
             || match dependency.condition {
                 Condition::Started => known.started == Some(revision),
                 Condition::Healthy => known.healthy == Some(revision),
                 Condition::Completed => false,
-            }
+            };
+        if has_succeeded {
+            mirrors::is_published(view, service, revision, dependency.condition)
+        } else {
+            is_optional && has_failed()
+        }
     };
     let services = named(view, &dependency.service);
     (is_optional || !services.is_empty()) && services.iter().all(reached)
@@ -252,6 +264,7 @@ pub(crate) fn container(
     container.options.network_of_id = owner.map(|it| it.spec.id);
     container.options.listen_within = listen_within(view, service);
     container.options.set_label(label::LAYER, Some(layer_key(view, service)));
+    container.options.mounts.extend(mirrors::mounts(view, service)?);
     isolation::confine(view, &mut container)?;
     Ok(Some(container))
 }

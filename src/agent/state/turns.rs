@@ -3,7 +3,7 @@
 //! A node first records its claim and then asks the other members' nodes. Of two that claim at once, at
 //! least one therefore sees the other, and withdraws.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, Weak};
 
 use flocker_base::sync::locked;
@@ -31,6 +31,8 @@ pub(crate) struct Turns {
     reserved: Mutex<Vec<(Claim, BootTime)>>,
     /// The instances that may restart, by service and process.
     pub(crate) granted: Mutex<HashMap<(ServiceId, u32), Grant>>,
+    /// The leaving members that were told to restart because they were the primary.
+    pub(crate) stepping_down: Mutex<HashSet<ServiceId>>,
 }
 
 impl Turns {
@@ -72,6 +74,12 @@ pub(crate) enum Wait {
     Outdated,
     #[error("the primary goes last")]
     Primary,
+    #[error("the new member {0} starts first")]
+    Joining(Name),
+    #[error("{0} is removed first")]
+    Removal(Name),
+    #[error("no member is the primary")]
+    Election,
 }
 
 /// A member that claims the turn. Its methods are pure.
@@ -94,6 +102,8 @@ pub(crate) struct Member {
     pub(crate) is_reversible: bool,
     /// Its updates continue after a failure.
     pub(crate) ignores_failures: bool,
+    /// What it waits for because its ensemble grows or shrinks.
+    pub(crate) resizing: Option<Wait>,
     /// One has no state if it is stopped, or its node does not respond.
     pub(crate) others: Vec<(Name, Option<MemberState>)>,
 }
@@ -107,9 +117,10 @@ impl Member {
 
     /// For an operation on its volume, after which an outdated member would start with the new definition.
     pub(super) fn operation_wait(&self) -> Option<Wait> {
-        self.wait()
+        self.is_outdated
+            .then_some(Wait::Outdated)
+            .or_else(|| self.wait())
             .or_else(|| self.majority_wait().filter(|_| self.serves))
-            .or_else(|| self.is_outdated.then_some(Wait::Outdated))
     }
 
     pub(super) fn first_down(&self) -> Option<&Name> {
@@ -145,6 +156,7 @@ impl Member {
     fn majority_wait(&self) -> Option<Wait> {
         let up = self.others.iter().filter(|(_, state)| state.is_some()).count();
         let size = self.others.len() + 1;
-        self.first_down().filter(|_| up * 2 <= size).cloned().map(Wait::NoMajority)
+        let needed = self.first_down().filter(|_| up * 2 <= size);
+        self.resizing.clone().or_else(|| needed.cloned().map(Wait::NoMajority))
     }
 }

@@ -134,11 +134,11 @@ async fn a_completed_setup_container_does_not_count_as_a_member_that_is_down() {
     let cluster = TestCluster::with_containers(3).await;
     let service = |name, command| {
         format!(
-            "{name}: {{image: kafka, command: [{command}], restart: 'no', volumes: [/data], environment: [KAFKA_ZOOKEEPER_CONNECT=z]}}"
+            "{name}: {{image: kafka, command: [{command}], restart: 'no', volumes: [/data], environment: [KAFKA_ZOOKEEPER_CONNECT=z:2181]}}"
         )
     };
     let all = [service("a", "serve"), service("b", "serve"), service("topics", NEVER_READY)];
-    cluster.up(&format!("services: {{{}}}", all.join(", "))).await;
+    cluster.up(&format!("services: {{z: {{image: zookeeper}}, {}}}", all.join(", "))).await;
     let (node, setup) =
         eventually("it starts", async || cluster.instances("topics").await.pop()).await;
     let count = || ensembles::siblings(&node.cx.map_view(), &node.service("a")).len();

@@ -31,6 +31,7 @@ fn member(others: &str) -> Member {
         is_outdated: false,
         is_reversible: false,
         ignores_failures: false,
+        resizing: None,
         others: others
             .chars()
             .map(|letter| (db(), (letter != 'd').then(|| state(letter))))
@@ -162,4 +163,13 @@ fn a_broken_member_waits_only_if_a_failure_could_spread() {
     assert!(!may_restart(broken("c")));
     assert!(may_restart(Member { serves: false, ..broken("c") }));
     assert!(may_restart(Member { ignores_failures: true, ..broken("c") }));
+}
+
+#[test]
+fn a_move_gives_way_to_the_update_of_its_member() {
+    for is_outdated in [false, true] {
+        let facts = claimed(Member { is_outdated, ..member("ub") });
+        let obstacle = may_disrupt(&facts, Intent::Move).unwrap_err();
+        assert_ne!(obstacle.is_awaited(Intent::Move), is_outdated);
+    }
 }

@@ -17,6 +17,7 @@ use crate::agent::context::barrier::catch_up;
 use crate::agent::deploy::order_by_dependencies;
 use crate::agent::deploy::project::unit;
 use crate::agent::operations::{reruns, secrets};
+use crate::agent::service::resizing;
 use crate::agent::state::lifecycle::{self, revision};
 use crate::agent::state::releases::definitions::{Secret, Service, essence};
 use crate::agent::state::releases::passes::{Left, Work};
@@ -69,7 +70,7 @@ impl Pass<'_> {
         }
         let created = self.amend_volumes().await;
         self.write_services(created, &services).await?;
-        self.remove(&orphans).await?;
+        self.remove_orphans(orphans).await?;
         self.write_routes()?;
         let view = self.cx.map_view();
         if let Some(listed) = view.project(&wanted.project.name) {
@@ -131,6 +132,25 @@ impl Pass<'_> {
             match self.amend(service.volume_id(), Amendment::deletion(service)).await {
                 Ok(()) => forget_traces(self.cx, service.id).await?,
                 Err(why) => self.postpone_service(&service.name, service.volume_id(), &why),
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the members that the majority of their ensemble still needs.
+    async fn remove_orphans(&mut self, mut orphans: Vec<ServiceSpec>) -> Result<(), ApiError> {
+        // Members leave in this order, so that one pass can remove several.
+        orphans.sort_by(|one, other| other.name.cmp(&one.name));
+        for orphan in &orphans {
+            let name = &orphan.name;
+            if resizing::is_needed(self.cx, name).await {
+                let why = format!(
+                    "it leaves once the other members are healthy and up to date \
+                     (to risk an outage instead: flocker service rm /{name})"
+                );
+                self.postpone_service(name, orphan.volume_id(), &why);
+            } else {
+                self.remove(std::slice::from_ref(orphan)).await?;
             }
         }
         Ok(())
