@@ -30,8 +30,8 @@ pub use sanitize::Harmless;
 
 pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
 
-pub(crate) use cluster::status_with;
 pub use cluster::{routes, status};
+pub(crate) use cluster::{routes_of, status_with};
 pub use nodes::{node, nodes, removal, tokens};
 pub use placement::placement;
 pub use secrets::secrets;

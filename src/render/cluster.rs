@@ -33,7 +33,7 @@ pub(crate) fn status_with(report: &StatusReport, section: &str, style: &Style) -
     services(&mut text, status, style);
     if !status.routes.is_empty() {
         let _ = writeln!(text, "\n{}", style.heading("Routes"));
-        text.push_str(&lines(&route_table(status, style), "  "));
+        text.push_str(&lines(&route_table(report, style), "  "));
     }
     trash(&mut text, status, style);
     operations(&mut text, status, style);
@@ -242,19 +242,31 @@ fn places(instances: &[InstanceStatus]) -> String {
 /// The routes and where they lead.
 #[must_use]
 pub fn routes(status: &Status, style: &Style) -> String {
-    if status.routes.is_empty() {
-        return "no routes; add one with 'flocker route add ROUTE SERVICE'\n".to_owned();
-    }
-    style.paint(lines(&route_table(status, style), ""))
+    routes_of(&status.clone().into(), style)
 }
 
-fn route_table(status: &Status, style: &Style) -> Table {
+/// The same with the present primaries.
+pub(crate) fn routes_of(report: &StatusReport, style: &Style) -> String {
+    if report.status.routes.is_empty() {
+        return "no routes; add one with 'flocker route add ROUTE SERVICE'\n".to_owned();
+    }
+    style.paint(lines(&route_table(report, style), ""))
+}
+
+fn route_table(report: &StatusReport, style: &Style) -> Table {
+    let status = &report.status;
     let mut table = plain();
     for route in &status.routes {
-        let to = format!("{} {}", style.arrow(), route.service);
-        let of = status.services.iter().find(|service| service.name == route.service);
+        let primary = report.primaries.get(&route.service);
+        let target = primary.unwrap_or(&route.service);
+        let role = if primary.is_some() { " (primary)" } else { "" };
+        let to = format!("{} {target}{role}", style.arrow());
+        let of = status.services.iter().find(|service| service.name == *target);
         let node = match of.filter(|service| service.wanted.is_some()) {
             Some(service) => format!("on {}", places(&service.instances)),
+            None if primary.is_some() => {
+                format!("on {}", or_unknown(of.and_then(|service| service.node.as_ref())))
+            }
             None => format!("on {}", or_unknown(route.node.as_ref())),
         };
         table.add_row(vec![values::clean(&route.route), to, node]);

@@ -90,10 +90,11 @@ pub(crate) fn ps(services: &[ServiceStatus], inventory: &Inventory, style: &Styl
                 ServiceState::Completed if definition.on_demand => (Mark::Good, "on demand"),
                 state => of_service(state),
             };
+            let role = if definition.primary && !is_one_off { ", primary" } else { "" };
             let isolated = if definition.isolation.network { ", isolated" } else { "" };
             let row = [
                 service.name.to_string(),
-                format!("{} {state}{isolated}", style.mark(mark)),
+                format!("{} {state}{role}{isolated}", style.mark(mark)),
                 cell(container.map(|one| &one.node).or(service.node.as_ref())),
                 cell(definition.image.as_ref()),
                 cell(container.and_then(|one| one.health.as_ref())),

@@ -437,3 +437,23 @@ fn a_healthy_member_that_is_being_written_has_no_warning_mark() {
     assert!(shown.contains("● tally-data") && shown.contains("● eu-2  4.0 s behind"), "{shown}");
     assert!(!summary(&mesh, &Style::default(), 24).contains("cannot fail over"));
 }
+
+#[test]
+fn ps_and_routes_name_the_primary() {
+    use crate::transfer::session::{Definition, Inventory};
+
+    let mut report = crate::api::StatusReport::from(mesh());
+    let service = &mut report.status.services[0];
+    service.name = name("db-2");
+    service.node = Some(name("us-9"));
+    report.primaries.insert(name("tally"), name("db-2"));
+    let shown = routes_of(&report, &Style::default());
+    assert!(shown.contains("db-2 (primary)") && shown.contains("on us-9"), "{shown}");
+
+    let mut inventory = Inventory::default();
+    inventory
+        .definitions
+        .insert(name("db-2"), Definition { primary: true, ..Definition::default() });
+    let shown = projects::ps(&report.status.services, &inventory, &Style::default());
+    assert_eq!(shown.matches(", primary").count(), 1, "{shown}");
+}

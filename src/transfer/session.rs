@@ -74,6 +74,9 @@ pub(crate) struct Definition {
     pub(crate) job: Option<Job>,
     #[serde(default)]
     pub(crate) isolation: Restrictions,
+    /// Whether it is the present primary of its database cluster.
+    #[serde(default)]
+    pub(crate) primary: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

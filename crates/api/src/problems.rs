@@ -1,5 +1,7 @@
 //! Problems with a kind, a subject and a cause. Their texts are for people only.
 
+use std::collections::BTreeMap;
+
 use flocker_base::{Name, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +25,9 @@ pub struct StatusReport {
     pub operation_records: Vec<OperationRecord>,
     /// The volumes of members of database clusters, which need no failover. Absent before release 0.4.
     pub member_volumes: Option<Vec<VolumeId>>,
+    /// For each service whose routes lead to the primary of a database cluster, the present primary.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub primaries: BTreeMap<Name, Name>,
 }
 
 impl Schema for StatusReport {
@@ -42,6 +47,7 @@ impl StatusReport {
             problems,
             operation_records: Vec::new(),
             member_volumes: Some(Vec::new()),
+            primaries: BTreeMap::new(),
         }
     }
 

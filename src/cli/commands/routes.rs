@@ -2,11 +2,12 @@
 
 use flocker_base::Name;
 use flocker_gossip::model::Endpoints;
+use serde::Serialize;
 
 use super::scope::Use;
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::api::{
-    ApiError, ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus, ServiceReply,
+    ApiError, ChangeKind, RouteChanged, RouteList, RouteRequest, RouteStatus, Schema, ServiceReply,
     ServiceRequest,
 };
 use crate::cli::args::routes::{Add, Route};
@@ -120,16 +121,39 @@ async fn check_owner(context: &Context, route: &str) -> Result<(), Ended> {
     owner.map_or(Ok(()), |owner| context.announce(&owner))
 }
 
+#[derive(Serialize)]
+struct Routes {
+    routes: Vec<ListedRoute>,
+}
+
+impl Schema for Routes {
+    const SCHEMA: &'static str = RouteList::SCHEMA;
+}
+
+#[derive(Serialize)]
+struct ListedRoute {
+    #[serde(flatten)]
+    route: RouteStatus,
+    /// The primary of a database cluster that it leads to now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    primary: Option<Name>,
+}
+
 async fn list(context: &Context) -> Result<(), Ended> {
     let client = context.client(READING);
-    let mut status = unless_interrupted(client.status(), NOTHING_CHANGED).await?;
+    let mut report = unless_interrupted(client.status_report(), NOTHING_CHANGED).await?;
+    let status = &mut report.status;
     context.retain_own(&mut status.routes, Kind::Service, |route| route.service.as_str()).await?;
     if context.json() {
-        output::document(RouteList { routes: status.routes })
+        let listed = |route: &RouteStatus| ListedRoute {
+            route: route.clone(),
+            primary: report.primaries.get(&route.service).cloned(),
+        };
+        output::document(Routes { routes: status.routes.iter().map(listed).collect() })
     } else if context.quiet() {
         let line = |it: &RouteStatus| format!("{}\n", values::clean(&it.route));
         output::result(&status.routes.iter().map(line).collect::<String>())
     } else {
-        output::result(&crate::render::routes(&status, &context.style()))
+        output::result(&crate::render::routes_of(&report, &context.style()))
     }
 }

@@ -1,5 +1,7 @@
 //! Reads the facts that the documents of release 0.3 have only in their sentences.
 
+use std::collections::BTreeMap;
+
 use flocker_base::Name;
 
 use super::{Problem, ProblemId, ProblemKind, StatusReport};
@@ -25,7 +27,13 @@ impl From<Status> for StatusReport {
         let members =
             status.volumes.iter().filter(|volume| !volume.can_fail_over && volume.is_redundant());
         let member_volumes = Some(members.map(|volume| volume.id).collect());
-        Self { status, problems, member_volumes, operation_records: Vec::new() }
+        Self {
+            status,
+            problems,
+            member_volumes,
+            operation_records: Vec::new(),
+            primaries: BTreeMap::new(),
+        }
     }
 }
 

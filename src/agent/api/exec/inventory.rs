@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::session;
 use crate::agent::context::Context;
+use crate::agent::diagnosis::primaries::is_primary;
 use crate::agent::model::Decode as _;
 use crate::agent::operations::lifecycle::dependencies;
 use crate::agent::routing::networks::Networks;
@@ -62,6 +63,7 @@ fn definitions(cx: &Context, services: &[Name]) -> BTreeMap<Name, Definition> {
             ports: published.chain(routes.map(|route| route.spec.key.to_string())).collect(),
             depends_on: dependencies(&view, spec),
             stopped: spec.stopped,
+            primary: is_primary(cx, &view, spec),
             on_demand: spec.options().setup().on_demand,
             isolation: isolation::of(&view, spec),
             job: schedule::job(&view, spec, cx.clock.wall()),
