@@ -24,7 +24,7 @@ use crate::agent::deploy::project::unit;
 use crate::agent::model::Decode as _;
 use crate::agent::service::gate;
 use crate::agent::service::updates::failure;
-use crate::agent::state::{groups, lifecycle, saved_secrets, updates};
+use crate::agent::state::{ensembles, groups, lifecycle, saved_secrets, updates};
 use crate::agent::volume::pending_edits::{self, waits};
 use crate::api::{
     ApiError, ErrorCode, FieldChange, Progress, RevisionEntry, RevisionList, RollbackRequest,
@@ -66,6 +66,12 @@ pub(super) fn failed(view: &MapView, service: &ServiceSpec) -> Option<ApiError> 
     let next = match updates::rolled_back(view, current) {
         None if is_paused => format!("; to roll back: flocker rollback {name}"),
         None => return None,
+        // The member would forget writes and votes that the others count on.
+        Some(_)
+            if current.volume_id().and_then(|id| ensembles::member_with(view, id)).is_some() =>
+        {
+            String::new()
+        }
         Some(_)
             if has_snapshot() && updates::ends_with_retry(updates::history(view, service.id)) =>
         {

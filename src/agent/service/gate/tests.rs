@@ -54,7 +54,7 @@ async fn while_a_member_is_down_another_is_rolled_back_only_once_it_is_stopped()
     let refusal = roll_back(&cluster).await.unwrap_err();
     assert_eq!(refusal.code, ErrorCode::Busy);
     assert!(refusal.message.ends_with("while b is down"), "{refusal:?}");
-    assert!(refusal.hint.ends_with("flocker service stop a"), "{refusal:?}");
+    assert!(refusal.hint.ends_with("flocker rollback --all --data"), "{refusal:?}");
     let request = RollbackRequest { service: name("a"), to: None, data: true };
     for node in &cluster.nodes {
         let outcome = node.api.rollback(request.clone(), mpsc::channel(1).0).await;

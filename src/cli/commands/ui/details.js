@@ -91,11 +91,13 @@ function backups(volume) {
   if (!repository) return notice(entry, entry.data?.enabled ? "Off for this volume" : "Off: see 'flocker backup enable'");
   const checked = repository.checked_ms_ago == null ? "not yet" : `${span(repository.checked_ms_ago)} ago`;
   const row = ({ bytes, every_ms, keep }) => [lastBackup(volume), bytes != null && size(bytes), span(every_ms), keep, checked];
-  const target = volume.project && volume.key ? `-p ${volume.project} ${volume.key}` : `/${volume.name}`;
+  const alone = volume.project && volume.key ? `-p ${volume.project} ${volume.key}` : `/${volume.name}`;
+  // The members of a database cluster go back together.
+  const [what, target] = volume.isInDatabaseCluster && volume.project ? ["its project", `-p ${volume.project}`] : ["it", alone];
   return [
     table("", ["Last backup", "Size", "Every", "Retention", "Checked"], [repository], row),
     [repository.error, repository.check_error].filter(Boolean).map((text) => element("p", "bad", text)),
-    repository.age_ms != null && element("p", "", muted("To restore it: "), element("code", "", `flocker backup restore ${target} --replace`)),
+    repository.age_ms != null && element("p", "", muted(`To restore ${what}: `), element("code", "", `flocker backup restore ${target} --replace`)),
   ];
 }
 

@@ -29,7 +29,8 @@ export function byProject(status, projects) {
   const locations = entries("volumes", ({ volume, member, path }) => ({ name: volume, member, path }));
   // The only member of a group is restored as the whole volume.
   const hasSiblings = ({ name, member }) => locations.some((other) => other.name === name && other.member && other.member !== member);
-  const volumes = assign(status.volumes, locations.map((entry) => (entry.member && hasSiblings(entry) ? entry : { ...entry, member: null })));
+  const withRole = (volume) => ({ ...volume, isInDatabaseCluster: status.member_volumes?.includes(volume.id) });
+  const volumes = assign(status.volumes.map(withRole), locations.map((entry) => (entry.member && hasSiblings(entry) ? entry : { ...entry, member: null })));
   const services = assign(status.services, entries("services", (name) => ({ name })));
   return [...projects.map(({ name }) => name), null].map((name) => ({
     name,
