@@ -1,4 +1,4 @@
-"""The database client of scripts/check-members. Its arguments are an example's name and the password.
+"""The database client of check-members and check-five-members. Its arguments are an example's name and the password.
 
 Each line of input is a method of `Database` with its arguments, and is answered with "ok WORD..." or "error CAUSE".
 """
@@ -6,6 +6,7 @@ Each line of input is a method of `Database` with its arguments, and is answered
 import base64
 import http.client
 import json
+import socket
 import sys
 from abc import ABC, abstractmethod
 from concurrent.futures import ThreadPoolExecutor
@@ -150,6 +151,42 @@ class Redis(Database):
             return client.ping()
 
 
+class ZooKeeper(Database):
+    def call(self, number: str, method: str, path: str) -> Any:
+        """A session is kept until a call fails."""
+        client = self.connections.pop(number, None) or import_module("kazoo.client").KazooClient(f"zk-{number}:2181")
+        client.logger.disabled = True
+        try:
+            client.start(timeout=2)
+            result = getattr(client, f"{method}_async")(path).get(timeout=2)
+        except Exception:
+            client.stop()
+            client.close()
+            raise
+        self.connections[number] = client
+        return result
+
+    def write(self, number: str, key: str) -> None:
+        self.call(number, "create", f"/{key}")
+
+    def read(self, number: str) -> list[str]:
+        self.call(number, "sync", "/")
+        return list(self.call(number, "get_children", "/"))
+
+    def answers(self, member: str) -> str:
+        try:
+            with socket.create_connection((member, 2181), timeout=TIMEOUT) as connection:
+                connection.sendall(b"conf")
+                return connection.makefile().read()
+        except OSError:
+            return ""
+
+    def sizes(self, *members: str) -> list[str]:
+        """The number of servers that each is configured with: 0 during an election, and "-" if it is down."""
+        with ThreadPoolExecutor(len(members)) as pool:
+            return [str(answer.count("\nserver.")) if answer else "-" for answer in pool.map(self.answers, members)]
+
+
 def main() -> None:
     kinds: dict[str, type[Database]] = {
         "etcd": Etcd,
@@ -157,6 +194,7 @@ def main() -> None:
         "galera": Galera,
         "mongodb": Mongo,
         "redis-sentinel": Redis,
+        "zookeeper": ZooKeeper,
     }
     database = kinds[EXAMPLE]()
     for line in sys.stdin:
