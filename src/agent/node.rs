@@ -16,6 +16,7 @@ mod external_ca;
 pub(crate) mod image_store;
 mod last_contact;
 pub mod map_repair;
+pub(crate) mod mirror_files;
 pub(crate) mod outbound;
 pub(crate) mod platform;
 pub(crate) mod removed;

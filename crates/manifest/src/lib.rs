@@ -15,6 +15,8 @@ mod error;
 mod interpolate;
 pub mod keys;
 pub mod loader;
+#[doc(hidden)]
+pub mod mirror;
 pub mod policy;
 pub mod project;
 mod read;

@@ -20,6 +20,7 @@ mod health;
 mod lifecycle;
 mod members;
 mod merge;
+mod mirrors;
 mod mounts;
 mod networks;
 mod normalize;

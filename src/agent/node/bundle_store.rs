@@ -59,8 +59,12 @@ impl BundleStore {
         self.archive(id).exists()
     }
 
+    pub(crate) fn unpacked(&self, id: &BundleId) -> PathBuf {
+        self.directory.join(id.to_string())
+    }
+
     pub(crate) fn is_unpacked(&self, id: &BundleId) -> bool {
-        self.directory.join(id.to_string()).exists()
+        self.unpacked(id).exists()
     }
 
     pub(crate) fn turn(&self, id: &BundleId) -> Arc<tokio::sync::Mutex<()>> {

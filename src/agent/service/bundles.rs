@@ -1,4 +1,4 @@
-//! Fetches deployed files from peers, ahead of need, and removes those that no service uses.
+//! Fetches deployed files and mirrors from peers, ahead of need, and removes those that no service uses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,9 +11,12 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::replica_nodes;
+use crate::agent::model::Decode as _;
+use crate::agent::node::mirror_files;
+use crate::agent::state::annotations::MIRROR;
 use crate::agent::state::releases::Retained;
 use crate::agent::state::stateless::definition;
-use crate::agent::state::{lifecycle, updates};
+use crate::agent::state::{lifecycle, mirrors, updates};
 use crate::supervisor::Supervisor;
 use crate::task::spawn_blocking;
 
@@ -45,6 +48,23 @@ pub(crate) async fn have(cx: &Context, id: &BundleId) -> Result<(), StepError> {
 
 /// Sees that the read-only files of a service are unpacked on this node. If they are, it does not yield.
 pub(crate) async fn unpack_for(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
+    unpack_files(cx, service).await?;
+    let updated = update_mirrors(cx, service).await;
+    if updated.is_err() && can_restart_on_old_mirrors(cx, service) { Ok(()) } else { updated }
+}
+
+/// The newest files may be on a lost node only, and a restart must not wait for that node.
+fn can_restart_on_old_mirrors(cx: &Context, service: &ServiceSpec) -> bool {
+    let view = cx.map_view();
+    let started = lifecycle::progress(&view, service.id).started;
+    let is_complete = |(key, _): &(mirrors::Key, String)| {
+        mirror_files::source(&cx.bundles.unpacked(&mirrors::directory(key))).is_some()
+    };
+    started == Some(lifecycle::revision(service))
+        && mirrors::read_by(&view, service).is_ok_and(|read| read.iter().all(is_complete))
+}
+
+async fn unpack_files(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
     for mount in &service.options().mounts {
         let MountSource::Files(id) = &mount.source else { continue };
         if cx.bundles.is_unpacked(id) {
@@ -58,6 +78,35 @@ pub(crate) async fn unpack_for(cx: &Context, service: &ServiceSpec) -> Result<()
         }
     }
     Ok(())
+}
+
+async fn update_mirrors(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
+    let read = mirrors::read_by(&cx.map_view(), service).map_err(StepError::Unfit)?;
+    for (key, _) in read {
+        Box::pin(update_mirror(cx, &key)).await?;
+    }
+    Ok(())
+}
+
+/// Sees that this node's mirror of a volume has the files that were published last.
+async fn update_mirror(cx: &Context, key: &mirrors::Key) -> Result<(), StepError> {
+    let mirror = mirrors::directory(key);
+    let turn = cx.bundles.turn(&mirror).lock_owned().await;
+    let published = MIRROR.readable(&cx.map_view(), key).and_then(|published| published.bundle);
+    let id = published.ok_or_else(|| {
+        StepError::Unfit(format!("volume {} has not been copied from its writer yet", key.1))
+    })?;
+    let directory = cx.bundles.unpacked(&mirror);
+    if mirror_files::source(&directory).as_ref() == Some(&id) {
+        return Ok(());
+    }
+    have(cx, &id).await?;
+    let archive = cx.bundles.archive(&id);
+    let updated = spawn_blocking(move || {
+        let _turn = turn;
+        mirror_files::update(&directory, &archive, &id)
+    });
+    updated.await?.map_err(|error| StepError::Files(error.to_string()))
 }
 
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
@@ -90,13 +139,16 @@ async fn prefetch(cx: &Context) -> bool {
         return true;
     }
     let mut is_complete = true;
-    let with_files = view.services().filter(|it| !it.spec.options().mounts.is_empty());
+    let with_files = view.services().filter(|service| {
+        !service.options().mounts.is_empty() || !service.options().mirrors().reads.is_empty()
+    });
     for service in with_files.map(|it| it.spec.clone()).collect::<Vec<_>>() {
         let volume = service.volume_id().and_then(|id| view.volume(&id));
         let has_replica = volume.is_some_and(|it| {
             replica_nodes(&it.spec, cx.placement(it.spec.id).as_ref()).contains(&cx.me)
         });
-        let mut fetched = unpack_for(cx, &service).await;
+        let mut fetched = unpack_files(cx, &service).await;
+        fetched = fetched.and(update_mirrors(cx, &service).await);
         // What a volume is populated from can be large, and only its master needs it.
         for mount in service.options().mounts.iter().filter(|_| has_replica) {
             if let Some(id) = mount.bundle() {
@@ -133,7 +185,8 @@ async fn collect(cx: &Context) -> anyhow::Result<()> {
         view.services().map(|it| &it.spec).chain(&fallbacks).chain(earlier.map(|it| &it.spec));
     let mut retained = Retained::default();
     let mounts = all.chain(retained.read(&view)).flat_map(|it| &it.options().mounts);
-    let used: BTreeSet<BundleId> = mounts.filter_map(|it| it.bundle().cloned()).collect();
+    let used: BTreeSet<BundleId> =
+        mounts.filter_map(|it| it.bundle().cloned()).chain(mirrors::bundles(&view)).collect();
     let (store, now) = (Arc::clone(&cx.bundles), cx.clock.wall());
     if let Err(error) = spawn_blocking(move || store.collect(&used, now)).await? {
         tracing::warn!(%error, "cannot remove unused deployed files");

@@ -207,6 +207,23 @@ pub(super) fn jobs(lifecycles: &BTreeMap<Name, Lifecycle>) -> BTreeSet<Name> {
         .collect()
 }
 
+/// Makes a service depend on another, unless the file says how it does.
+pub(super) fn wait_for(
+    lifecycles: &mut BTreeMap<Name, Lifecycle>,
+    service: &Name,
+    other: &Name,
+    has_check: bool,
+) {
+    let condition = match (jobs(lifecycles).contains(other), has_check) {
+        (true, _) => Condition::Completed,
+        (false, true) => Condition::Healthy,
+        (false, false) => Condition::Started,
+    };
+    if let Some(own) = lifecycles.get_mut(service) {
+        own.depends_on.entry(other.clone()).or_insert(condition);
+    }
+}
+
 /// A service with a schedule is a job that nothing can wait for or connect to.
 fn schedule_jobs(
     services: &BTreeMap<Name, Service>,

@@ -11,14 +11,31 @@ use super::mounts::{Mounts, Source};
 use super::networks::Membership;
 use super::service::Service;
 use crate::project::{LocalFiles, Origin};
-use crate::recognition::{Candidate, recognize};
+use crate::recognition::{Candidate, Cluster, Doubt, Guess, Survey};
 
 /// The largest configuration file, and the most that are read for one service or from one directory.
 const MAX_FILE_BYTES: u64 = 256 << 10;
 const MAX_FILES: usize = 32;
 /// A mounted directory may hold data, so only its files with these extensions are read.
-const EXTENSIONS: [&str; 11] =
-    ["cfg", "cnf", "conf", "hcl", "json", "properties", "sh", "sql", "xml", "yaml", "yml"];
+const EXTENSIONS: [&str; 15] = [
+    "cfg",
+    "cnf",
+    "conf",
+    "config",
+    "hcl",
+    "ini",
+    "js",
+    "json",
+    "properties",
+    "sh",
+    "sql",
+    "toml",
+    "xml",
+    "yaml",
+    "yml",
+];
+/// The most services that are named in the advice on one doubtful cluster.
+const MAX_ADVISED: usize = 32;
 
 fn is_small_file(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|it| it.is_file() && (1..=MAX_FILE_BYTES).contains(&it.len()))
@@ -31,49 +48,98 @@ fn text(path: &Path) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn texts(source: &Source) -> Vec<String> {
-    match source {
+fn texts(source: &Source, directory: &Path) -> Vec<String> {
+    let path = match source {
         Source::Local(path) | Source::Config(LocalFiles { origin: Origin::Path(path), .. }) => {
-            let Ok(entries) = fs::read_dir(path) else { return Vec::from_iter(text(path)) };
-            let is_known = |it: &PathBuf| {
-                it.extension().is_some_and(|own| EXTENSIONS.iter().any(|it| own == *it))
-            };
-            let sorted: BTreeSet<_> =
-                entries.flatten().map(|it| it.path()).filter(is_known).collect();
-            sorted.iter().take(MAX_FILES).filter_map(|it| text(it)).collect()
+            path.as_path()
         }
-        Source::Config(LocalFiles { origin: Origin::Content(text), .. }) => vec![text.clone()],
-        Source::Volume { .. } | Source::Host(..) => Vec::new(),
-    }
+        // As in `${PWD}/config.xml`.
+        Source::Host(path, _)
+            if directory.is_absolute() && Path::new(path).starts_with(directory) =>
+        {
+            Path::new(path)
+        }
+        Source::Config(LocalFiles { origin: Origin::Content(text), .. }) => {
+            return vec![text.clone()];
+        }
+        Source::Volume { .. } | Source::Host(..) => return Vec::new(),
+    };
+    let Ok(entries) = fs::read_dir(path) else { return Vec::from_iter(text(path)) };
+    let is_known = |path: &PathBuf| {
+        path.extension().is_some_and(|own| EXTENSIONS.iter().any(|known| own == *known))
+    };
+    let sorted: BTreeSet<_> =
+        entries.flatten().map(|entry| entry.path()).filter(is_known).collect();
+    sorted.iter().take(MAX_FILES).filter_map(|path| text(path)).collect()
 }
 
+/// Marks the recognized services, and returns what is left to [`attach`].
 pub(super) fn mark(
     services: &mut BTreeMap<Name, Service>,
-    mounts: &BTreeMap<Name, Mounts>,
+    (mounts, directory): (&BTreeMap<Name, Mounts>, &Path),
     networks: &BTreeMap<Name, Membership>,
     jobs: &BTreeSet<Name>,
-) {
+) -> BTreeMap<Name, Guess> {
     let candidates = services.iter_mut().filter_map(|(name, Service { draft, .. })| {
         let opts_out = draft.engine.options().behaviour().member_of.as_deref() == Some("");
-        let container = draft.engine.container().filter(|_| !opts_out && !jobs.contains(name))?;
-        let (settings, instances) =
-            ((&draft.command[..], &draft.environment), draft.instances.unwrap_or(1));
+        let settings = (&draft.command[..], &draft.environment);
+        let instances = draft.instances.unwrap_or(1).into();
+        let endpoints = &networks.get(name)?.endpoints;
         let mut candidate =
-            Candidate::new(&networks.get(name)?.endpoints, container, settings, instances.into())?;
-        let files = mounts.get(name)?.own.iter().flat_map(|it| texts(&it.source));
-        files.take(MAX_FILES).for_each(|it| candidate.add_file(&it));
-        Some((draft.engine.options_mut()?, candidate))
+            Candidate::of(endpoints, draft.engine.container()?, settings, instances)
+                .eligible(!opts_out && !jobs.contains(name));
+        let files = mounts.get(name)?.own.iter().flat_map(|mount| texts(&mount.source, directory));
+        files.take(MAX_FILES).for_each(|text| candidate.add_file(&text));
+        Some(((name, draft.engine.options_mut()?), candidate))
     });
-    let (mut options, candidates): (Vec<_>, Vec<_>) = candidates.unzip();
+    let ((names, mut options), candidates): ((Vec<_>, Vec<_>), Vec<_>) = candidates.unzip();
+    let survey = Survey::of(&candidates);
+    let mut guesses: BTreeMap<Name, Guess> = BTreeMap::new();
     let mut counts = BTreeMap::new();
-    for (kind, members) in recognize(&candidates) {
-        let name = match *counts.entry(kind).and_modify(|count| *count += 1).or_insert(1) {
-            1 => kind.to_owned(),
+    let mut marked = BTreeSet::new();
+    let mut groups = Vec::new();
+    for Cluster { kind, members, doubt } in survey.clusters() {
+        let name = match *counts.entry(kind.clone()).and_modify(|count| *count += 1).or_insert(1) {
+            1 => kind,
             number => format!("{kind}-{number}"),
         };
-        for index in &members {
-            options[*index]
-                .change_behaviour(|it| it.recognized = Some((name.clone(), members.len())));
+        let listed: Vec<Name> =
+            members.iter().take(MAX_ADVISED).map(|index| names[*index].clone()).collect();
+        for &index in members.iter().filter(|index| marked.insert(**index)) {
+            // Those that only lack names get their own files too, so that the advice can be taken later.
+            if matches!(doubt, None | Some(Doubt::Unnamed)) {
+                options[index]
+                    .change_behaviour(|own| own.recognized = Some((name.clone(), members.len())));
+            }
+            if let Some(doubt) = doubt {
+                let guess = guesses.entry(names[index].clone()).or_default();
+                guess.doubt = Some((doubt, name.clone(), listed.clone()));
+            }
+        }
+        // Doubtful servers may be members since an earlier deployment.
+        groups.push(members);
+    }
+    let mut declared: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    for (index, own) in options.iter().enumerate() {
+        if let Some(name) = own.member_of() {
+            declared.entry(name).or_default().push(index);
+        }
+    }
+    for members in declared.into_values().chain(groups) {
+        let Some(primary) = survey.fixed_primary(&members) else { continue };
+        for index in members {
+            let guess = guesses.entry(names[index].clone()).or_default();
+            guess.primary.get_or_insert_with(|| names[primary].clone());
+        }
+    }
+    guesses
+}
+
+/// This must follow the last change of the services' behaviour.
+pub(super) fn attach(services: &mut BTreeMap<Name, Service>, guesses: &BTreeMap<Name, Guess>) {
+    for (name, Service { draft, .. }) in services {
+        if let Some((guess, options)) = guesses.get(name).zip(draft.engine.options_mut()) {
+            guess.attach(options);
         }
     }
 }

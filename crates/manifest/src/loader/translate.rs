@@ -11,7 +11,7 @@ use super::networks::{self, Membership};
 use super::section::{self, Section};
 use super::service::{self, Service};
 use super::volumes::Volumes;
-use super::{Build, Variables, lifecycle, members, name_of, routes, secrets, storage};
+use super::{Build, Variables, lifecycle, members, mirrors, name_of, routes, secrets, storage};
 use crate::error::Problem;
 use crate::project::Project;
 use crate::yaml::{Entry, Node, Value};
@@ -146,8 +146,12 @@ pub(super) fn project(
         memberships.extend(read.membership.map(|membership| (name.clone(), membership)));
         services.insert(name, read.service);
     }
-    members::mark(&mut services, &mounts, &memberships, &lifecycle::jobs(&lifecycles));
+    let jobs = lifecycle::jobs(&lifecycles);
+    let guesses = members::mark(&mut services, (&mounts, &context.directory), &memberships, &jobs);
     let log = &mut *files.log;
+    for writer in &volumes.writers {
+        mirrors::assign(writer, &mut services, &mut mounts, &mut lifecycles, log);
+    }
     let (volumes, storage) =
         storage::assign(&mut services, &mounts, volumes, (defined, &context.directory), log);
     let updates = lifecycles
@@ -163,6 +167,7 @@ pub(super) fn project(
         }
     }
     link(&mut services, &memberships, defined, log);
+    members::attach(&mut services, &guesses);
     let endpoints = networks::endpoints(memberships, log);
     let routes =
         routes::combine(services.values_mut().flat_map(|service| service.routes.drain(..)));

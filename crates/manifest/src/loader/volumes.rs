@@ -6,6 +6,7 @@ use flocker_base::Name;
 use flocker_model::Failover;
 
 use super::diagnostics::Log;
+use super::mirrors::Writer;
 use super::name_of;
 use super::section::{self, Section};
 use crate::keys::VOLUME_FLOCKER;
@@ -28,6 +29,8 @@ pub(super) struct Volumes {
     pub(super) binds: BTreeMap<Name, String>,
     /// Those that choose a storage, and whether that is a plain directory.
     pub(super) plain: BTreeMap<Name, bool>,
+    /// Those that only one service writes.
+    pub(super) writers: BTreeMap<Name, Writer>,
     /// Those whose `name` is their key. That counts as no name, unless another key has it too.
     self_named: BTreeSet<Name>,
 }
@@ -52,6 +55,13 @@ impl Volumes {
         let (line, path, errors) = (own.line, own.path.clone(), log.errors());
         let is_plain = own.choice("storage", &[("pool", false), ("dir", true)], log);
         self.plain.extend(is_plain.map(|it| (key.clone(), it)));
+        if let Some((service, line)) = own.located("writer", log) {
+            let path = own.at("writer");
+            if device.is_some() {
+                log.refuse(line, &path, "a path of the node is not copied", "remove 'driver_opts'");
+            }
+            self.writers.insert(key.clone(), Writer { service, line, path });
+        }
         draft.policy = policy(own, log);
         if is_plain == Some(true) && draft.policy.size > Some(0) {
             log.note(line, &path, "'size' is reported, but not enforced, with 'storage: dir'");

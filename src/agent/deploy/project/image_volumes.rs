@@ -8,6 +8,7 @@ use flocker_gossip::model::InitialContent;
 use serde_json::Value;
 
 use super::{Resolver, adoption, databases, groups};
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::ImageLayout;
 use crate::manifest::project::anonymous_key;
 use crate::manifest::{Deployment, ServiceDraft};
@@ -165,6 +166,7 @@ impl Resolver<'_> {
     fn innermost_mount(&self, draft: &ServiceDraft, path: &str) -> Option<(String, bool)> {
         let path = Path::new(path);
         let options = draft.engine.options();
+        let mirrors = options.mirrors().reads;
         let binds =
             options.host_config.get("Binds").and_then(Value::as_array).into_iter().flatten();
         let tmpfs = options
@@ -176,6 +178,7 @@ impl Resolver<'_> {
         let files = self.request.project.storage.files.iter().filter(|it| it.service == draft.name);
         let others =
             binds.filter_map(|it| it.as_str()?.split(':').nth(1)).chain(tmpfs.map(String::as_str));
+        let others = others.chain(mirrors.keys().map(String::as_str));
         let others = others.chain(files.map(|it| it.target.as_str())).map(|target| (target, false));
         let parts = options.mounts.iter().map(|it| {
             (it.target.as_str(), it.part().is_some_and(|it| it.initial == InitialContent::Image))

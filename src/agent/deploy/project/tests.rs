@@ -13,6 +13,7 @@ use crate::manifest::{RouteDraft, SecretDraft, SecretValue};
 mod cloning;
 mod ensembles;
 mod groups;
+mod guesses;
 mod network;
 
 #[derive(Default)]

@@ -159,3 +159,37 @@ fn an_update_config_is_read_and_checked() {
         assert!(errors[0].contains("deploy.update_config"), "{errors:?}");
     }
 }
+
+#[test]
+fn a_writer_that_cannot_be_followed_is_refused() {
+    let text = "
+services:
+  a: {image: a, volumes: ['v:/out']}
+  b: {image: b, volumes: ['v:/in']}
+  c: {image: c}
+volumes: {v: {x-flocker: {writer: a}}}
+";
+    assert!(service(&project(&[("compose.yaml", text)]), "b").volume.is_none());
+    for (from, to, cause) in [
+        ("writer: a", "writer: x", "cannot be the volume"),
+        ("v:/out", "v:/out:ro", "cannot be the volume"),
+        ("image: a", "image: a, scale: 2", "cannot be the volume"),
+        ("image: a", "image: a, depends_on: [b]", "cycle"),
+        ("image: c", "image: c, volumes_from: [b]", "cannot be mounted this way"),
+        ("'v:/in'", "{source: v, target: /in, volume: {subpath: x}}", "cannot be mounted this way"),
+    ] {
+        let error = one(&text.replace(from, to)).expect_err(to);
+        assert!(format!("{error:?}").contains(cause), "{error:?}");
+    }
+}
+
+#[test]
+fn a_file_of_the_project_is_read_through_its_absolute_path() {
+    let text = "services: {a: {image: redis}, b: {image: redis, links: ['a:main'], volumes: ['${PWD}/conf:/conf:ro']}}";
+    let loaded = load_with(&[("compose.yaml", text), ("conf", "replicaof main 6379")], |options| {
+        options.environment.insert("PWD".to_owned(), options.directory.display().to_string());
+    });
+    let project = loaded.expect("loads").0;
+    let guess = crate::recognition::Guess::of(service(&project, "b").engine.options());
+    assert_eq!(json!(guess.primary), "a");
+}
