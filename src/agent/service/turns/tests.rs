@@ -134,7 +134,7 @@ async fn a_completed_setup_container_does_not_count_as_a_member_that_is_down() {
     let cluster = TestCluster::with_containers(3).await;
     let service = |name, command| {
         format!(
-            "{name}: {{image: kafka, command: [{command}], restart: 'no', volumes: [/data], environment: [KAFKA_ZOOKEEPER_CONNECT=z:2181]}}"
+            "{name}: {{image: kafka, entrypoint: [sh, -c], command: [{command}], restart: 'no', volumes: [/data], environment: [KAFKA_ZOOKEEPER_CONNECT=z:2181]}}"
         )
     };
     let all = [service("a", "serve"), service("b", "serve"), service("topics", NEVER_READY)];
