@@ -153,9 +153,12 @@ impl Shrink {
     }
 
     /// A leaving member without which the old configuration has a majority, and one more, that pass this test.
+    /// A single staying member would be a majority beside the old one, so then all leave before it restarts.
     fn spare(&self, all: &States, test: impl Fn(MemberState) -> bool) -> Option<&Name> {
         let first = self.first_leaving(all, |_| true)?;
-        (count(all, &self.before, test) > self.before.len() / 2 + 2).then_some(first)
+        let is_alone = self.staying.len() == 1;
+        let needed = if is_alone { self.leaving.len() } else { self.before.len() / 2 + 2 };
+        (count(all, &self.before, test) > needed).then_some(first)
     }
 
     fn first_leaving(&self, all: &States, test: impl Fn(MemberState) -> bool) -> Option<&Name> {

@@ -76,3 +76,16 @@ fn restarts_wait_until_a_leaving_primary_has_stepped_down_once() {
     assert_eq!(wait(Some('d'), "-uus-"), None);
     assert_eq!(wait(Some('b'), "-uuu-"), None);
 }
+
+#[test]
+fn a_single_staying_member_never_restarts_beside_an_old_majority() {
+    for (all, leaving, next) in
+        [("uuu", "cb", Some('c')), ("uu-", "b", Some('b')), ("udu", "cb", None)]
+    {
+        let leaving = leaving.chars().map(name).collect();
+        let shrink = Shrink { staying: vec![name('a')], leaving, ..to_three(all) };
+        let next = next.map(name);
+        assert_eq!(shrink.next_to_leave(&states(all)), next.as_ref(), "{all}");
+        assert_eq!(shrink.restart_wait(&states(all)), next.map(Wait::Removal), "{all}");
+    }
+}
