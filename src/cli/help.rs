@@ -208,7 +208,10 @@ Without --force, a majority of the voters must still respond. The replica may be
 data on other replicas is fetched first. With --force, no majority is needed: make sure that the \
 former master is down, then name it with --gone. The promotion is refused while any responding \
 voter still grants the lease to a node. When the former master returns, it stops its service and \
-keeps its unreplicated writes as a branch.";
+keeps its unreplicated writes as a branch.
+
+A database member's only voter is its own node. If that is down, half of all nodes must respond \
+instead, and the promotion is forced without --force.";
 
 pub(super) fn volume_promote() -> String {
     page(

@@ -15,8 +15,8 @@ use crate::agent::context::lookup::require_member;
 use crate::agent::context::nodes::has_docker;
 use crate::agent::context::placement::takeover_order;
 use crate::agent::finding::{Finding, Kind};
-use crate::agent::model::Decode as _;
 use crate::agent::rpc::{CopyReport, Report};
+use crate::agent::state::ensembles::member_with;
 use crate::api::{
     ApiError, ErrorCode, Liveness, PromoteRequest, RecoveryPlan, Status, VolumeRecovery,
 };
@@ -119,14 +119,15 @@ fn plan_volume(
         let is_unfit = copy.damage.is_some() || (needs_docker && !has_docker(cx, *store));
         (*store != master, is_unfit, Reverse(copy.head), order(*store))
     });
+    // Even without a replica, a member can start empty.
+    if best.map_or(!reports.contains_key(&master), |(target, _)| *target != master) {
+        let view = cx.map_view();
+        recovery.member = member_with(&view, volume.id).map(|service| service.name.clone());
+    }
     let Some((target, copy)) = best else { return Some(recovery) };
     if *target != master {
         recovery.snapshot_at =
             Some(copy.takeover.as_ref().map(|report| report.taken_at).unwrap_or_default());
-        let view = cx.map_view();
-        let member =
-            view.services_with(volume.id).find(|service| service.options().ensemble().is_some());
-        recovery.member = member.map(|service| service.name.clone());
     }
     // A volume in the trash has given up its name.
     let name = if recovery.in_trash {

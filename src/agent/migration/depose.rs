@@ -103,7 +103,7 @@ async fn fetch_newest(cx: &Context, volume: &VolumeSpec, voters: &VoterConfig) {
     if cx.promoted.epoch(volume.id).is_some() {
         return;
     }
-    let needs_data = !emptying::is_requested(cx, volume.id);
+    let needs_data = !emptying::keeps_nothing(cx, volume.id);
     let mut sources = replica_nodes(volume, cx.placement(volume.id).as_ref()).to_vec();
     sources.retain(|node| {
         *node != cx.me && cx.is_live(*node) && (needs_data || voters.members().contains(node))

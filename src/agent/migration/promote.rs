@@ -115,7 +115,7 @@ fn has_copy(
 ) -> Result<(), ApiError> {
     if cx.replicator.head(volume.id).is_some()
         || cx.holds(volume.id).is_some()
-        || emptying::is_requested(cx, volume.id)
+        || emptying::keeps_nothing(cx, volume.id)
     {
         return Ok(());
     }

@@ -83,6 +83,12 @@ fn require_lost(cx: &Context, member: &Name, volume: &VolumeSpec) -> Result<(), 
     let view = cx.map_view();
     let node = cx.name_of(last);
     let source = ensembles::handover(&view, volume.id).and(placement::master_of(&view, volume.id));
+    // The target may have announced itself while it was taking the vote.
+    let source = source.or_else(|| {
+        let voters = cx.placement(volume.id)?.voters.members();
+        let is_taking_vote = voters.len() == 2;
+        voters.into_iter().find(|voter| is_taking_vote && !cx.is_live(*voter))
+    });
     let hint = match source {
         Some(source) if !cx.is_live(source) => format!(
             "its move was interrupted, and {node} has all its data: flocker volume promote {} \
@@ -99,14 +105,6 @@ fn require_lost(cx: &Context, member: &Name, volume: &VolumeSpec) -> Result<(), 
     Err(ApiError::new(ErrorCode::Usage, format!("{member} is on {node}, which is up")).hint(hint))
 }
 
-/// A volume in the member's group that `--empty` keeps, because the member does not write to it.
-fn kept_part<'a>(view: &'a MapView, member: &ServiceSpec) -> Option<&'a Name> {
-    let is_own = |part: &Name| groups::mounted_by(member).any(|mount| mount == (part, false));
-    let all =
-        view.services_with(member.volume_id()?).flat_map(|service| groups::mounted_by(service));
-    all.map(|(part, _)| part).find(|part| !is_own(part))
-}
-
 /// Keeping the members apart matters more than a replica, unless data is needed from that.
 fn choose_target(
     cx: &Context,
@@ -118,7 +116,7 @@ fn choose_target(
     let unit = placement::unit(&view, volume);
     let cluster = placement::cluster(cx, |id| id == volume.id);
     let needs = cluster.needs(&unit);
-    let kept = kept_part(&view, member);
+    let kept = emptying::kept_part(&view, member);
     let check = |host: &Host| match eligible(host, &needs, Role::Service) {
         _ if !cx.is_live(host.store()) => Err("is down".to_owned()),
         _ if unit.replicas.contains(&host.store()) => Ok(()),

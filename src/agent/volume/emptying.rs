@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use flocker_base::{Name, ServiceId, VolumeId};
-use flocker_gossip::map::MapError;
+use flocker_gossip::map::{MapError, MapView};
 use flocker_gossip::model::ServiceSpec;
 
 use crate::agent::context::Context;
@@ -23,8 +23,19 @@ fn requested(cx: &Context, volume: VolumeId) -> Option<ServiceId> {
     services.find(|service| START_EMPTY.readable(&view, service) == Some(*cx.me.as_bytes()))
 }
 
-pub(crate) fn is_requested(cx: &Context, volume: VolumeId) -> bool {
-    requested(cx, volume).is_some()
+/// A volume in the member's group that `--empty` keeps, because the member does not write to it.
+pub(crate) fn kept_part<'a>(view: &'a MapView, member: &ServiceSpec) -> Option<&'a Name> {
+    let is_own = |part: &Name| groups::mounted_by(member).any(|mount| mount == (part, false));
+    let all =
+        view.services_with(member.volume_id()?).flat_map(|service| groups::mounted_by(service));
+    all.map(|(part, _)| part).find(|part| !is_own(part))
+}
+
+/// Whether all of the volume is to start empty on this node.
+pub(crate) fn keeps_nothing(cx: &Context, volume: VolumeId) -> bool {
+    let view = cx.map_view();
+    let member = requested(cx, volume).and_then(|id| view.service(&id));
+    member.is_some_and(|listed| kept_part(&view, &listed.spec).is_none())
 }
 
 /// Withdraws the request of a replacement that has failed or was interrupted.

@@ -11,8 +11,8 @@ use crate::agent::state::generations::before_round;
 use crate::agent::volume::announce::publish_placement;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
-    Destination, ErrorCode, MoveRequest, Operations as _, PromoteRequest, ReplaceRequest,
-    ServiceState,
+    Destination, ErrorCode, MoveRequest, NodeOperations as _, Operations as _, PromoteRequest,
+    ReplaceRequest, ServiceState,
 };
 
 /// Members `db1`, `db2` and so on, whose volumes have so many replicas.
@@ -96,6 +96,9 @@ async fn a_member_without_replicas_is_replaced_on_the_free_node() {
     let (cluster, lost, volume) = deployed(3, &file(2, 0)).await;
     let (peer, _) = cluster.running("db2").await;
     cluster.isolate(lost).await;
+    let plan = peer.api.recovery_plan().await.unwrap();
+    let planned = plan.volumes.iter().find(|planned| planned.id == volume).unwrap();
+    assert_eq!(planned.member, Some(name("db1")));
     let replace = |empty| Box::pin(run(&peer.cx, ReplaceRequest::new(name("db1"), empty, None)));
     assert_eq!(replace(false).await.unwrap_err().code, ErrorCode::CannotPlace);
     let promoted = replace(true).await.unwrap();
@@ -107,6 +110,21 @@ async fn a_member_without_replicas_is_replaced_on_the_free_node() {
     until_in_a_branch(old, volume, "late").await;
     assert_eq!(cluster.instances("db1").await.len(), 1);
     assert!(cluster.files("db1", "/data").is_empty());
+}
+
+#[tokio::test]
+async fn a_volume_that_is_not_emptied_needs_a_snapshot() {
+    let file = "services: {db1: {image: db, expose: [1], volumes: ['db1:/data', 'keys:/keys:ro'], \
+                x-flocker: {member-of: db}}}\nvolumes: {db1: , keys: }";
+    let (cluster, _, volume) = deployed(3, file).await;
+    let target = other(&cluster, volume, false);
+    let cx = &target.cx;
+    let record = START_EMPTY.set(&target.service("db1").id, cx.me.as_bytes());
+    cx.map.edit_annotated(&[], &[record]).unwrap();
+    let group = cx.map_view().volume(&volume).unwrap().name.clone();
+    let request = PromoteRequest { volume: group, node: None, gone: None };
+    let error = Box::pin(promote::run(cx, request)).await.unwrap_err();
+    assert!(error.message.contains("has no replica"), "{error}");
 }
 
 #[tokio::test]
