@@ -26,7 +26,9 @@ use crate::agent::service::pairs::{ask, keep_as_precaution, keep_replicas, store
 use crate::agent::snapshot::operations::{self, StepReporter};
 use crate::agent::snapshot::{changed, replica_copy};
 use crate::agent::state::annotations::{PROMOTED_REPLICA, START_EMPTY};
-use crate::agent::state::pairs::{Pair, is_stop_pending, kept_snapshots};
+use crate::agent::state::pairs::{
+    BEFORE_RESYNC, Pair, UNFINISHED, is_stop_pending, kept_snapshots,
+};
 use crate::agent::state::snapshot_names;
 use crate::api::{ApiError, ErrorCode, Progress, ReplaceRequest, VolumeChanged};
 use crate::transfer::pairs::{Copies, CopiesOf, FromReplica, ReplicaState, Role};
@@ -91,7 +93,12 @@ async fn plan(cx: &Arc<Context>, request: &FromReplica) -> Result<Plan, ApiError
     let replica =
         replica.ok_or_else(|| usage(format!("{chosen} is not a read replica of {name}")))?;
     replica_copy::counterparts(&primary, replica)?;
-    let is_promoted = ask(cx, replica, ReplicaAction::State).await?.state.role == Role::Promoted;
+    let role = copies.replicas.iter().find(|(own, _)| *own == chosen).map(|(_, state)| state.role);
+    if role == Some(Role::Down) {
+        // A stopped replica can be copied. This fails if its node cannot be asked.
+        ask(cx, replica, ReplicaAction::State).await?;
+    }
+    let is_promoted = role == Some(Role::Promoted);
     if lookup::master(cx, volume).is_ok() && !primary.stopped && !is_promoted {
         return Err(usage(format!(
             "the node of {name} is up, and may have newer data than {chosen}"
@@ -191,6 +198,7 @@ async fn recover(
     let kept_before = kept_snapshots(&cx.map_view(), replica_volume);
     steps.step("fence", "keeping the replica's data, and stopping the primary");
     Box::pin(take_stopped(cx, &plan)).await?;
+    mark_unfinished(cx, replica_volume, &kept_before)?;
     let repeat = format!(
         "do not start {0} on its older data, but repeat: flocker service replace /{0} --from-replica --replica /{1}",
         primary.name, replica.name
@@ -201,9 +209,11 @@ async fn recover(
     // The primary now has all that the replica had.
     let view = cx.map_view();
     let mut obsolete = kept_snapshots(&view, replica_volume);
-    obsolete.retain(|name| !kept_before.contains(name));
+    obsolete.retain(|name| name != UNFINISHED && !kept_before.contains(name));
     let mut changes =
         Vec::from_iter(obsolete.iter().map(|name| snapshot_names::remove(replica_volume, name)));
+    let marked = Pair::of(&view, primary).map(|pair| pair.unfinished(&view)).unwrap_or_default();
+    changes.extend(marked.into_iter().map(|volume| snapshot_names::remove(volume, UNFINISHED)));
     changes.push(PROMOTED_REPLICA.set(&replica.id, &false));
     changes
         .extend(START_EMPTY.contains(&view, &primary.id).then(|| START_EMPTY.remove(&primary.id)));
@@ -226,6 +236,15 @@ async fn recover(
     cx.events.add(cx.clock.wall(), "service.replaced", primary.name.as_str(), text.clone());
     let warnings = Vec::from_iter(await_rejoin(cx, replica).await);
     Ok(VolumeChanged { kept, warnings, ..changed(&operations::spec(cx, id)?.name, text) })
+}
+
+/// Gives the name [`UNFINISHED`] to the replica's snapshot that was just kept.
+fn mark_unfinished(cx: &Context, volume: VolumeId, kept_before: &[String]) -> Result<(), ApiError> {
+    let mut kept = snapshot_names::given(&cx.map_view(), volume);
+    kept.retain(|(name, _)| name.starts_with(BEFORE_RESYNC));
+    let newest = kept.into_iter().max_by_key(|(name, _)| !kept_before.contains(name));
+    let change = newest.map(|(_, snapshot)| snapshot_names::set(volume, UNFINISHED, snapshot));
+    store(cx, change.as_slice())
 }
 
 async fn set_stopped(
