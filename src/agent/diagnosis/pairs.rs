@@ -7,7 +7,7 @@ use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
 use crate::agent::finding::{Finding, Kind};
 use crate::agent::state::ensembles;
-use crate::agent::state::pairs::{Pair, is_promoted, kept_snapshots};
+use crate::agent::state::pairs::{Pair, UNFINISHED, is_promoted, kept_snapshots};
 use crate::api::Status;
 
 /// Corrects what was said of them as members, since none takes over from another.
@@ -60,23 +60,31 @@ fn outage(cx: &Context, view: &MapView, pair: &Pair<'_>) -> Option<(String, Stri
 fn about_replica(view: &MapView, primary: &ServiceSpec, replica: &ServiceSpec) -> Vec<Finding> {
     let mut found = Vec::new();
     let name = &replica.name;
-    let advice = if primary.stopped {
+    let is_stopped = primary.stopped;
+    let advice = if is_stopped {
         "if 'service replace --from-replica' was interrupted, repeat it"
     } else {
         "once you do not need them, remove it with 'flocker snapshot rm'"
     };
     let primary = &primary.name;
+    let recover = format!("flocker service replace /{primary} --from-replica --replica /{name}");
     if is_promoted(view, replica) {
         let text = format!(
             "read replica {name} accepts writes that {primary} lacks; if you have promoted it, give its data to {primary}"
         );
         let promoted = Finding::critical(Kind::NoPrimary.of_service(name), text);
-        found.push(promoted.command(format!(
-            "flocker service replace /{primary} --from-replica --replica /{name}"
-        )));
+        found.push(promoted.command(recover.clone()));
     }
     let Some(volume) = replica.volume_id().and_then(|id| view.volume(&id)) else { return found };
     for snapshot in kept_snapshots(view, volume.id) {
+        if is_stopped && snapshot == UNFINISHED {
+            let text = format!(
+                "{primary} stays stopped until it has the data of {name}; unless that recovery is still running, repeat it"
+            );
+            let id = Kind::OperationInterrupted.of_service(name);
+            found.push(Finding::critical(id, text).command(recover.clone()));
+            continue;
+        }
         let volume = &volume.name;
         let text = format!(
             "snapshot {snapshot} of read replica {name} may have writes that {primary} lacks; {advice}"

@@ -18,7 +18,7 @@ use crate::agent::rpc::{AddedRequest, ReplicaAction, ReplicaAnswer};
 use crate::agent::state::annotations::{PROMOTED_REPLICA, RELEASE_HELD};
 use crate::agent::state::ensembles;
 use crate::agent::state::operation_records::Subject;
-use crate::agent::state::pairs::{self, BEFORE_RESYNC, Pair};
+use crate::agent::state::pairs::{self, BEFORE_RESYNC, Pair, UNFINISHED};
 use crate::agent::state::snapshot_names;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::exec::{Order, Output};
@@ -254,6 +254,19 @@ pub(crate) async fn keep_during_outage(
         keep_as_precaution(cx, replica, snapshot)?;
     }
     Ok(())
+}
+
+/// Refuses to start a primary that has yet to get its replica's data.
+pub(crate) fn require_recovered(cx: &Context, service: &ServiceSpec) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let pair = Pair::of(&view, service).filter(|pair| pair.primary.id == service.id);
+    let source = pair.and_then(|pair| pair.unfinished(&view).pop());
+    let Some(volume) = source.and_then(|id| view.volume(&id)) else { return Ok(()) };
+    let text = format!("the recovery of {} from its read replica is unfinished", service.name);
+    Err(ApiError::new(ErrorCode::Busy, text).hint(format!(
+        "repeat it as 'flocker status' advises; or, to start on older data, first run: flocker snapshot rm /{} {UNFINISHED}",
+        volume.name
+    )))
 }
 
 /// Must succeed before a service starts: its command may make a promoted replica follow the primary again.

@@ -4,7 +4,7 @@ use flocker_base::VolumeId;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 
-use super::annotations::PROMOTED_REPLICA;
+use super::annotations::{PROMOTED_REPLICA, SNAPSHOT};
 use super::{ensembles, lifecycle, snapshot_names};
 use crate::agent::deploy::project::unit;
 use crate::agent::model::Decode as _;
@@ -12,6 +12,8 @@ use crate::manifest::recognition::{Candidate, fixed_primary};
 
 /// Begins the name of a replica's snapshot that may have writes which the primary lacks.
 pub(crate) const BEFORE_RESYNC: &str = "before-resync-";
+/// A second name of such a snapshot, until `--from-replica` has copied that replica's data.
+pub(crate) const UNFINISHED: &str = "before-resync-unfinished";
 
 pub(crate) struct Pair<'a> {
     pub(crate) primary: &'a ServiceSpec,
@@ -36,6 +38,12 @@ impl<'a> Pair<'a> {
     pub(crate) fn with_primary_on(view: &'a MapView, volume: VolumeId) -> Option<Self> {
         let pair = Self::of(view, ensembles::member_with(view, volume)?)?;
         (pair.primary.volume_id() == Some(volume)).then_some(pair)
+    }
+
+    /// The replicas' volumes that have the name [`UNFINISHED`].
+    pub(crate) fn unfinished(&self, view: &MapView) -> Vec<VolumeId> {
+        let volumes = self.replicas.iter().filter_map(|replica| replica.volume_id());
+        volumes.filter(|id| SNAPSHOT.contains(view, &(*id, UNFINISHED.to_owned()))).collect()
     }
 }
 

@@ -3,6 +3,7 @@
 use flocker_gossip::map::Edit;
 
 use super::*;
+use crate::agent::operations::services::ensure_stopped;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{Operations as _, ProblemKind};
 use crate::manifest::policy::FIXED_PRIMARY;
@@ -73,6 +74,22 @@ async fn the_advised_recovery_has_the_writes_of_the_replica_also_after_the_old_n
     cluster.settle().await;
     assert_eq!(cluster.files("a", "/data"), ["new"]);
     assert!(kept_snapshots(&node.cx.map_view(), node.volume("b").id).is_empty());
+}
+
+#[tokio::test]
+async fn the_primary_cannot_be_started_until_an_interrupted_recovery_is_repeated() {
+    let cluster = deployed(2).await;
+    let (node, instance) = cluster.running("a").await;
+    set_stopped(&node.cx, &node.service("a"), true).await.unwrap();
+    keep_replicas(&node.cx, instance.volume).await.unwrap();
+    mark_unfinished(&node.cx, node.volume("b").id, &[]).unwrap();
+    assert!(advice(node, ProblemKind::OperationInterrupted).await.ends_with("--replica /b"));
+    let started = Box::pin(ensure_stopped(&node.cx, &name("a"), false, &mpsc::channel(1).0)).await;
+    assert!(started.unwrap_err().message.contains("unfinished"));
+    replace_from_replica(node, "a").await.unwrap();
+    assert_eq!(cluster.files("a", "/data"), ["new"]);
+    let kept = kept_snapshots(&node.cx.map_view(), node.volume("b").id);
+    assert!(!kept.contains(&UNFINISHED.to_owned()));
 }
 
 #[tokio::test]

@@ -57,7 +57,8 @@ ask_redis() {
 }
 
 postgres() {
-  PGPASSWORD=$(secret "${POSTGRES_PASSWORD:-${POSTGRESQL_PASSWORD:-$PGPASSWORD}}" "$POSTGRES_PASSWORD_FILE") \
+  bitnami=${POSTGRESQL_POSTGRES_PASSWORD:-$POSTGRESQL_PASSWORD}
+  PGPASSWORD=$(secret "${POSTGRES_PASSWORD:-${bitnami:-$PGPASSWORD}}" "$POSTGRES_PASSWORD_FILE") \
     psql -XAtw -F ' ' -U "${POSTGRES_USER:-postgres}" -d postgres -c "$1"
 }
 
@@ -76,7 +77,9 @@ ask_postgres() {
 }
 
 sql() {
-  MYSQL_PWD=$(secret "${MARIADB_ROOT_PASSWORD:-${MYSQL_ROOT_PASSWORD:-$MYSQL_PWD}}" \
+  # A Bitnami replica is given only its primary's password.
+  inherited=$(secret "${MARIADB_MASTER_ROOT_PASSWORD:-$MYSQL_MASTER_ROOT_PASSWORD}" "$MARIADB_MASTER_ROOT_PASSWORD_FILE")
+  MYSQL_PWD=$(secret "${MARIADB_ROOT_PASSWORD:-${MYSQL_ROOT_PASSWORD:-${MYSQL_PWD:-$inherited}}}" \
     "${MARIADB_ROOT_PASSWORD_FILE:-$MYSQL_ROOT_PASSWORD_FILE}") "$client" -u root -E -e "$1"
 }
 

@@ -116,7 +116,7 @@ pub(super) fn make_primary(copy: &Path, previous: &Path) -> io::Result<()> {
         Database::Mysql => ["master.info", "relay-log.info", "multi-master.info", "auto.cnf"]
             .iter()
             .try_for_each(|name| remove(&data.join(name))),
-        Database::Redis => load_from_dump(&data),
+        Database::Redis => load_from_dump(&data, &log_name(previous.as_ref().unwrap_or(&data))?),
     }
 }
 
@@ -175,11 +175,22 @@ fn end_standby(data: &Path) -> io::Result<()> {
     own_like(&path, data)
 }
 
+/// The `appendfilename` of the Redis server that wrote this directory.
+fn log_name(data: &Path) -> io::Result<PathBuf> {
+    let is_final = |name: &PathBuf| !name.as_os_str().as_bytes().starts_with(b"temp-");
+    let mut parts = entries(&data.join("appendonlydir"))?.into_iter().filter(is_final);
+    let manifest = parts.find(|name| name.extension().is_some_and(|end| end == "manifest"));
+    // A container chose the name, which must not become "." or "..".
+    let stem =
+        manifest.and_then(|name| Some(PathBuf::from(Path::new(name.file_stem()?).file_name()?)));
+    Ok(stem.unwrap_or_else(|| PathBuf::from("appendonly.aof")))
+}
+
 /// With `appendonly`, Redis ignores its dump, and would start empty on the files of a replica without that setting.
 /// A dump is also a valid append-only file.
-fn load_from_dump(data: &Path) -> io::Result<()> {
-    let [dump, log, logs] =
-        ["dump.rdb", "appendonly.aof", "appendonlydir"].map(|own| data.join(own));
+fn load_from_dump(data: &Path, log_name: &Path) -> io::Result<()> {
+    let [dump, logs] = ["dump.rdb", "appendonlydir"].map(|own| data.join(own));
+    let log = data.join(log_name);
     let modified = |path: &Path| path.symlink_metadata().and_then(|found| found.modified()).ok();
     let newest = entries(&logs)?.iter().filter_map(|name| modified(&logs.join(name))).max();
     if !is_file(&dump) || newest.max(modified(&log)) > modified(&dump) {
@@ -236,6 +247,16 @@ mod tests {
         make_primary(copy.path(), directory(&[]).path()).unwrap();
         assert_eq!(text(&copy, "appendonly.aof").unwrap(), "new");
         assert_eq!(text(&copy, "appendonlydir/old"), None);
+    }
+
+    #[test]
+    fn the_dump_gets_the_name_of_the_append_only_file_of_the_primary() {
+        for (manifest, log) in [("db.aof.manifest", "db.aof"), ("...manifest", "appendonly.aof")] {
+            let copy = directory(&[("dump.rdb", "new")]);
+            let previous = directory(&[(format!("appendonlydir/{manifest}").as_str(), "")]);
+            make_primary(copy.path(), previous.path()).unwrap();
+            assert_eq!(text(&copy, log).unwrap(), "new");
+        }
     }
 
     #[test]
