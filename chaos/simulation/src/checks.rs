@@ -6,17 +6,15 @@ use flocker_simulator::now;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod data;
+pub(crate) mod members;
+pub(crate) mod pair;
 pub(crate) mod promises;
 mod restored;
 pub(crate) mod settled;
 
-use crate::cluster;
-use crate::history::{Effect, history};
+use crate::history::history;
 use crate::machine::containers::Container;
-use crate::projects::STORE;
 
-/// An agent cannot know of a fault that is younger than this.
-const NOTICE: Duration = Duration::from_secs(4);
 /// How long after a command has returned its containers may still be stopping.
 const STOPPING: Duration = Duration::from_secs(10);
 
@@ -31,6 +29,10 @@ pub(crate) enum Check {
     LostWritesKept,
     /// No unforced command stops a member that a majority needs.
     MajorityKept,
+    /// A member runs, and starts again, whatever happens to other nodes.
+    LiveMembersRun,
+    /// A read replica follows its primary into the past only on request, and its data is kept.
+    ReplicaDataKept,
     ScheduledRunOnce,
     SuccessHappened,
     RefusalChangedNothing,
@@ -56,25 +58,5 @@ pub(crate) fn on_start(container: &Container) {
     {
         let text = format!("{} ran twice for {time}", container.service);
         history.violate(Check::ScheduledRunOnce, container.service.project, text);
-    }
-}
-
-/// An agent is about to stop a container.
-pub(crate) fn on_stop(container: &Container) {
-    let is_member = |member: &Container| member.service.project == STORE && member.serves();
-    if !is_member(container) || cluster::containers().into_iter().filter(is_member).count() != 2 {
-        return;
-    }
-    let mut history = history();
-    let is_unnoticed =
-        history.actions.iter().any(|action| action.is_fault() && action.began + NOTICE > now());
-    let is_forced = history.has_cause(
-        Effect::Stop,
-        STORE,
-        data::disturbed_since(&history, now()).saturating_sub(STOPPING),
-    ) || history.has_cause(Effect::Override, STORE, Duration::ZERO);
-    if !is_unnoticed && !is_forced {
-        let text = format!("{} was stopped while another member was down", container.service);
-        history.violate(Check::MajorityKept, STORE, text);
     }
 }

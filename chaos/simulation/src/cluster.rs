@@ -11,10 +11,12 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use crate::checks::pair;
 use crate::machine::Machine;
 use crate::machine::containers::Container;
 
 pub(crate) const TICK: Duration = Duration::from_millis(50);
+const TICKS_PER_REPLICATION: u64 = 6;
 
 static MACHINES: Mutex<Vec<&'static Machine>> = Mutex::new(Vec::new());
 
@@ -36,8 +38,11 @@ pub(crate) fn add(join: Option<String>) -> &'static Machine {
 
 /// Drives the machines.
 pub(crate) async fn run() {
-    loop {
+    for tick in 0..u64::MAX {
         machines().into_iter().for_each(Machine::tick);
+        if tick.is_multiple_of(TICKS_PER_REPLICATION) {
+            pair::replicate();
+        }
         sleep(TICK).await;
     }
 }

@@ -1,11 +1,12 @@
 //! What goes wrong. Each fault hits one machine for a while, and then ends.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_simulator::{now, set_loss};
+use flocker_simulator::now;
 use tokio::time::sleep;
 
 use crate::cluster::machines;
@@ -20,6 +21,9 @@ pub(crate) const PROBE: &str = "failover probe";
 
 /// The machines that have a fault now.
 static AFFECTED: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+/// The links that lose all datagrams now.
+static BROKEN: Mutex<BTreeSet<(Ipv4Addr, Ipv4Addr)>> = Mutex::new(BTreeSet::new());
 
 /// Begins a fault, and returns what ends it.
 type Inject = fn(&'static Machine) -> Box<dyn FnOnce()>;
@@ -102,6 +106,24 @@ pub(crate) const ALL: [Fault; 15] = [
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     ALL.into_iter().map(|fault| fault.name).chain([KILLED_CLIENT])
+}
+
+fn set_loss(from: Ipv4Addr, to: Ipv4Addr, loss: f64) {
+    flocker_simulator::set_loss(from, to, loss);
+    if loss < 1.0 {
+        locked(&BROKEN).remove(&(from, to));
+    } else {
+        locked(&BROKEN).insert((from, to));
+    }
+}
+
+/// Whether containers on these two machines reach each other. Their agents carry the packets.
+pub(crate) fn are_connected(one: usize, other: usize) -> bool {
+    let all = machines();
+    let sends = |from: &Machine, to: &Machine| {
+        from.state().agent.is_some() && !locked(&BROKEN).contains(&(from.address, to.address))
+    };
+    one == other || (sends(all[one], all[other]) && sends(all[other], all[one]))
 }
 
 fn keep_down(machine: &'static Machine) -> Box<dyn FnOnce()> {

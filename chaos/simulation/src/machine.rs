@@ -118,6 +118,7 @@ impl Machine {
         if let Some(agent) = self.state().agent.take() {
             agent.process.kill();
         }
+        self.containers().end_pauses();
         fs::remove_file(self.socket()).ok();
     }
 

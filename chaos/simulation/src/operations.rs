@@ -68,8 +68,11 @@ impl Command {
     pub(crate) fn deploy(via: &'static Machine, release: &Release, options: &str) -> Self {
         via.state().images.build(&release.built_image());
         history().deployments.insert(release.number, now());
-        let command =
-            Self::new(via, release.project, &format!("deploy -f {} {options}", release.write()));
+        let command = Self::new(
+            via,
+            release.project,
+            &format!("deploy -f {} --remove-orphans {options}", release.write()),
+        );
         let promise = options.contains("--wait").then_some(Promise::Released(release.number));
         Self { effects: &[Effect::Redefine], release: Some(release.number), promise, ..command }
     }

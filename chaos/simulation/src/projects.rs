@@ -1,5 +1,5 @@
-//! The applications: a shop with a database, a group, a built image, a job and a schedule; a copy of it; and a
-//! store of three members.
+//! The applications: a shop with a database, a group, a built image, a job and a schedule; a copy of it; a
+//! store of three members, which can grow to five; and a fixed primary with a read replica.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,6 +9,9 @@ use flocker::engine::Launch;
 pub(crate) const SHOP: &str = "shop";
 pub(crate) const COPY: &str = "copy";
 pub(crate) const STORE: &str = "store";
+pub(crate) const PAIR: &str = "pair";
+pub(crate) const PRIMARY: Service = Service { project: PAIR, name: "primary" };
+pub(crate) const REPLICA: Service = Service { project: PAIR, name: "replica" };
 /// The image that the registry has.
 pub(crate) const PUBLIC_IMAGE: &str = "server:1";
 
@@ -44,6 +47,33 @@ services:
 volumes: {a: &own {x-flocker: {storage: STORAGE}}, b: *own, c: *own}
 ";
 
+/// Replaces the start of the store's volumes.
+const TWO_MORE_MEMBERS: &str = "
+  d: {<<: *base, command: [write, d], volumes: ['d:/data'], x-flocker: {member-of: store}}
+  e: {<<: *base, command: [write, e], volumes: ['e:/data'], x-flocker: {member-of: store}}
+volumes: {d: {}, e: {}, ";
+
+const PAIR_FILE: &str = "
+services:
+  setup: {<<: *base, command: [job, setup], volumes: ['certs:/data'], restart: 'no'}
+  primary:
+    <<: *base
+    command: [write, primary]
+    volumes: ['primary:/data', 'certs:/certs']
+    depends_on: {setup: {condition: service_completed_successfully}}
+    x-flocker: {member-of: pair, fixed-primary: true}
+  replica:
+    <<: *base
+    command: [write, replica]
+    volumes: ['replica:/data', 'certs:/certs']
+    depends_on: [primary]
+    x-flocker: {member-of: pair}
+volumes:
+  certs: {x-flocker: {writer: setup}}
+  primary: {x-flocker: {storage: STORAGE, snapshot-every: 5s}}
+  replica: {x-flocker: {storage: STORAGE}}
+";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Service {
     pub(crate) project: &'static str,
@@ -58,12 +88,16 @@ impl Service {
         }
     }
 
+    pub(crate) fn is_member(self) -> bool {
+        self == PRIMARY || self == REPLICA || (self.project == STORE && self.name != "task")
+    }
+
     /// The volume that it writes to.
     pub(crate) fn volume(self) -> Option<&'static str> {
         match self.name {
             "db" => Some("data"),
             "app" | "worker" => Some("uploads"),
-            member if self.project == STORE => Some(member),
+            member if self.is_member() => Some(member),
             _ => None,
         }
     }
@@ -77,8 +111,11 @@ impl fmt::Display for Service {
 
 /// A project's services, without its jobs.
 pub(crate) fn servers(project: &'static str) -> impl Iterator<Item = Service> {
-    let names: &[_] =
-        if project == STORE { &["a", "b", "c"] } else { &["db", "app", "worker", "web"] };
+    let names: &[_] = match project {
+        STORE => &["a", "b", "c"],
+        PAIR => &[PRIMARY.name, REPLICA.name],
+        _ => &["db", "app", "worker", "web"],
+    };
     names.iter().map(move |name| Service { project, name })
 }
 
@@ -90,6 +127,8 @@ pub(crate) struct Release {
     pub(crate) storage: Option<&'static str>,
     /// Its servers exit before they are ready.
     pub(crate) is_broken: bool,
+    /// The store has five members.
+    pub(crate) is_grown: bool,
 }
 
 impl Release {
@@ -100,6 +139,7 @@ impl Release {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             storage: None,
             is_broken: false,
+            is_grown: false,
         }
     }
 
@@ -111,7 +151,13 @@ impl Release {
     pub(crate) fn write(&self) -> String {
         let Self { project, number, is_broken, .. } = self;
         let storage = self.storage.map(|kind| format!("storage: {kind},")).unwrap_or_default();
-        let body = if *project == STORE { STORE_FILE } else { SHOP_FILE }
+        let template = match *project {
+            STORE if self.is_grown => &STORE_FILE.replace("\nvolumes: {", TWO_MORE_MEMBERS),
+            STORE => STORE_FILE,
+            PAIR => PAIR_FILE,
+            _ => SHOP_FILE,
+        };
+        let body = template
             .replace("BUILT_IMAGE", &self.built_image())
             .replace("storage: STORAGE,", &storage)
             .replace("storage: STORAGE", &storage);

@@ -11,12 +11,12 @@ pub(crate) mod plan;
 mod repair;
 
 use crate::checks::settled::{self, is_quiet};
-use crate::checks::{Check, data};
+use crate::checks::{Check, data, members};
 use crate::cluster::{self, within};
 use crate::faults::{self, ISOLATION, POWER_LOSS};
 use crate::history::history;
 use crate::operations::{self, Command};
-use crate::projects::Release;
+use crate::projects::{Release, SHOP};
 use crate::random::{chance, pick, seconds};
 use plan::Plan;
 
@@ -124,9 +124,13 @@ async fn recover(plan: &Plan, began: Duration) -> Result<(), String> {
         settled::has_no_stray_volume(&status).map(|()| status)
     })
     .await?;
-    data::verify(
-        &settled::members(&status).iter().map(|machine| machine.index).collect::<Vec<_>>(),
-    );
-    settled::probe_failover(&status).await;
+    let nodes: Vec<_> = settled::members(&status).iter().map(|machine| machine.index).collect();
+    data::verify(&nodes);
+    members::verify_replaced(&nodes);
+    if plan.projects.contains(&SHOP) {
+        settled::probe_failover(&status).await;
+    } else {
+        members::probe_independence(&status).await;
+    }
     Ok(())
 }

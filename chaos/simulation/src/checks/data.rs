@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use flocker_replicate::Backend as _;
+use flocker_base::VolumeId;
+use flocker_replicate::backend::memory::MemoryBackend;
+use flocker_replicate::{Backend as _, SnapshotInfo};
 
 use super::Check;
 use crate::cluster;
 use crate::history::{Effect, History, Loss, Write, history};
-use crate::projects::STORE;
+use crate::projects::Service;
 
 /// The age up to which a write may be unreplicated in a healthy cluster: the interval of snapshots, and a margin.
 const REPLICATION_LAG: Duration = Duration::from_secs(8);
@@ -18,7 +20,7 @@ const RECOVERY: Duration = Duration::from_secs(15);
 pub(crate) fn record(write: Write, own: Option<usize>) -> usize {
     let mut history = history();
     let next = history.writes.len();
-    // A forced promotion begins a new generation, and its user vouches that the old master is gone.
+    // A forced promotion or a replacement begins a new generation, and its user vouches that the old master is gone.
     let is_rival = |other: &&Write| {
         other.volume == write.volume && other.epoch.generation == write.epoch.generation
     };
@@ -99,14 +101,15 @@ fn judge(history: &History, loss: Loss, members: &[usize]) -> Result<(), (Check,
     {
         return Ok(());
     }
-    let ancestors =
-        |from| std::iter::successors(Some(from), |write: &usize| history.writes[*write].previous);
-    let kept: Vec<_> = ancestors(loss.next).collect();
-    let oldest =
-        ancestors(loss.last).take_while(|write| !kept.contains(write)).last().unwrap_or(loss.last);
+    let kept: Vec<_> = ancestors(history, loss.next).collect();
+    let oldest = ancestors(history, loss.last)
+        .take_while(|write| !kept.contains(write))
+        .last()
+        .unwrap_or(loss.last);
     let since = history.writes[oldest].at;
-    let may_have_failed_over =
-        project != STORE && last.epoch != next.epoch && has_cause(Effect::Fault, disturbed);
+    let may_have_failed_over = !last.service.is_member()
+        && last.epoch != next.epoch
+        && has_cause(Effect::Fault, disturbed);
     if !may_have_failed_over || since + REPLICATION_LAG < disturbed {
         return Err((
             Check::NoDataLost,
@@ -117,7 +120,7 @@ fn judge(history: &History, loss: Loss, members: &[usize]) -> Result<(), (Check,
         || [Effect::SetBack, Effect::Override]
             .iter()
             .any(|effect| history.has_cause(*effect, project, last.at));
-    if !is_removed && !is_in_branch(last, loss.last) {
+    if !is_removed && branched_writes(last.volume, last.service).all(|kept| kept != loss.last) {
         return Err((
             Check::LostWritesKept,
             format!("has no branch with its write of {:.1?}", last.at),
@@ -126,21 +129,41 @@ fn judge(history: &History, loss: Loss, members: &[usize]) -> Result<(), (Check,
     Ok(())
 }
 
-fn is_in_branch(write: &Write, number: usize) -> bool {
-    let name = write.service.name;
-    let paths = [name.to_owned(), format!("{}/{name}", write.service.volume().unwrap_or_default())];
-    cluster::machines().iter().flat_map(|machine| &machine.storage).any(|backend| {
-        let snapshots = backend
-            .branches(write.volume)
+/// A write, and those that it builds on.
+pub(super) fn ancestors(history: &History, write: usize) -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(write), |write| history.writes[*write].previous)
+}
+
+/// The writes of a service in all snapshots of a volume, on any machine.
+pub(super) fn stored_writes(volume: VolumeId, service: Service) -> impl Iterator<Item = usize> {
+    let line =
+        read_snapshots(volume, service, move |backend| backend.list(volume).unwrap_or_default());
+    line.chain(branched_writes(volume, service))
+}
+
+fn branched_writes(volume: VolumeId, service: Service) -> impl Iterator<Item = usize> {
+    read_snapshots(volume, service, move |backend| {
+        let branches = backend.branches(volume).unwrap_or_default();
+        branches.into_iter().flat_map(|branch| branch.snapshots).collect()
+    })
+}
+
+fn read_snapshots(
+    volume: VolumeId,
+    service: Service,
+    list: impl Fn(&MemoryBackend) -> Vec<SnapshotInfo>,
+) -> impl Iterator<Item = usize> {
+    let name = service.name;
+    let paths = [name.to_owned(), format!("{}/{name}", service.volume().unwrap_or_default())];
+    let backends = cluster::machines().into_iter().flat_map(|machine| &machine.storage);
+    let trees = backends.flat_map(move |backend| {
+        list(backend)
             .into_iter()
-            .flatten()
-            .flat_map(|branch| branch.snapshots);
-        snapshots.filter_map(|snapshot| backend.open(write.volume, snapshot.guid).ok()).any(
-            |tree| {
-                let mut content = Vec::new();
-                paths.iter().any(|path| tree.read(path.as_bytes(), 0, &mut content).is_ok())
-                    && content == number.to_string().as_bytes()
-            },
-        )
+            .filter_map(move |snapshot| backend.open(volume, snapshot.guid).ok())
+    });
+    trees.filter_map(move |tree| {
+        let mut content = Vec::new();
+        paths.iter().find(|path| tree.read(path.as_bytes(), 0, &mut content).is_ok())?;
+        String::from_utf8(content).ok()?.parse().ok()
     })
 }

@@ -107,14 +107,16 @@ impl Watch {
         let Some(promise) = self.pending else { return };
         let Action { project, began, text, .. } = self.action;
         let mut history = history();
-        // A node that is cut off keeps its containers without volumes, and what an overridden one does is unknown.
-        let is_stateless = match promise {
-            Promise::Stopped(service) | Promise::Restarted(service) => service.volume().is_none(),
+        // A node that is cut off keeps its members and stateless services, and what an overridden one does is unknown.
+        let outlasts_lease = match promise {
+            Promise::Stopped(service) | Promise::Restarted(service) => {
+                service.volume().is_none() || service.is_member()
+            }
             Promise::Released(_) | Promise::Drained(_) => true,
             _ => false,
         };
         let is_disturbed = data::disturbed_since(&history, ended) < ended;
-        if (is_stateless && is_disturbed)
+        if (outlasts_lease && is_disturbed)
             || history.has_cause(Effect::Override, project, Duration::ZERO)
         {
             return;

@@ -192,6 +192,15 @@ impl Containers {
         self.step_guard(Event::Gone(container.group));
     }
 
+    /// What the guard does when the agent has died.
+    pub(super) fn end_pauses(&mut self) {
+        for group in self.guard.unfenced(self.clock.boot()) {
+            if let Some(container) = self.running.get_mut(&group.service) {
+                container.is_frozen &= container.is_held_for_lease;
+            }
+        }
+    }
+
     pub(super) fn ask_guard(&mut self, agent: Incarnation, request: &Request) -> Reply {
         self.step_guard(Event::Asked(agent, request))
     }
@@ -210,6 +219,7 @@ impl Containers {
             ) {
                 (Action::Freeze { .. }, Some(container)) if !container.is_fenced => {
                     container.note("is fenced");
+                    checks::members::on_fence(container);
                     container.is_fenced = true;
                 }
                 (Action::Thaw { keep_frozen, resume, .. }, Some(container)) => {

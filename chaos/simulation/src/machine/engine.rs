@@ -179,7 +179,7 @@ impl Engine for SimulatedEngine {
     }
 
     async fn stop(&self, service: ServiceId, grace: Duration) -> Result<Exit, EngineError> {
-        checks::on_stop(&self.with(service, |container| container.clone())?);
+        checks::members::on_stop(&self.with(service, |container| container.clone())?);
         self.end(service, grace).await
     }
 

@@ -11,12 +11,13 @@ use crate::checks::promises::Promise;
 use crate::cluster::{self, query};
 use crate::history::Effect::{self, Override, Redefine, SetBack, Stop};
 use crate::machine::Machine;
-use crate::projects::{COPY, Release, SHOP, STORE, Service, servers};
+use crate::projects::{COPY, PAIR, PRIMARY, Release, SHOP, Service, servers};
 use crate::random::{chance, pick, try_pick, within};
 
 pub(crate) const ADD_NODE: &str = "add node";
 /// The one operation that must not succeed.
 pub(crate) const BROKEN_RELEASE: &str = "broken release";
+pub(crate) const FROM_REPLICA: &str = "replace from replica";
 const MAX_MACHINES: usize = 4;
 
 pub(crate) struct Operation {
@@ -39,6 +40,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("deploy and wait", "deploy --wait"),
     operation(BROKEN_RELEASE, "deploy --wait"),
     operation("storage change", "deploy --wait"),
+    operation("grow", "deploy --wait").after(&["deploy and wait"]),
     operation("project clone", "deploy --clone-from shop"),
     operation("isolated clone", "deploy --clone-from shop --isolate"),
     operation("down", "-p down").after(&["deploy"]).may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
@@ -78,6 +80,7 @@ pub(crate) const EMERGENCY: &[Operation] = &[
     operation("promote", "volume promote STRANDED --yes").may(&[SetBack]),
     operation("forced promote", "volume promote STRANDED --force --gone DOWN --yes").may(&[Override]),
     operation("replace", "-p service replace MEMBER REPLACEMENT --yes").may(&[SetBack]),
+    operation(FROM_REPLICA, "-p service replace PRIMARY --from-replica --yes").may(&[Stop, SetBack]),
     operation("node rm", "node rm DOWN --yes").after(&["drain for removal"]),
     operation("forced node rm", "node rm DOWN --force --yes").may(&[Override]),
     operation("recover", "recover --gone ALL_DOWN --with-members --yes").may(&[Override]),
@@ -179,7 +182,8 @@ impl Target {
                 query(self.via, "token ls --all").await["tokens"][0]["id"].as_str()?.to_owned()
             }
             "REPLACEMENT" => pick(["--empty", "--from-snapshot"]).to_owned(),
-            "MEMBER" => (project == STORE && !outage.down.is_empty())
+            "PRIMARY" => (project == PAIR).then_some(PRIMARY.name)?.to_owned(),
+            "MEMBER" => (self.writer.is_member() && !outage.down.is_empty())
                 .then_some(self.writer.name)?
                 .to_owned(),
             "STRANDED" => try_pick(&outage.stranded)?.clone(),
@@ -262,6 +266,7 @@ impl Operation {
         let release = Release::next(target.service.project);
         match self.name {
             BROKEN_RELEASE => Release { is_broken: true, ..release },
+            "grow" => Release { is_grown: true, ..release },
             "storage change" => {
                 Release { storage: Some(if chance(0.6) { "dir" } else { "pool" }), ..release }
             }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::faults::{self, Fault};
-use crate::operations::catalog::{self, DISRUPTIVE, EMERGENCY, Operation, QUIET};
-use crate::projects::{SHOP, STORE};
+use crate::operations::catalog::{self, DISRUPTIVE, EMERGENCY, FROM_REPLICA, Operation, QUIET};
+use crate::projects::{PAIR, SHOP, STORE};
 use crate::random::{pick, seconds, within};
 
 /// One in so many seeds has a long outage.
@@ -69,8 +69,11 @@ impl Plan {
                 pick([3, 3, 3, 3, 3, 3, 3, 4])
             },
             projects: match within(0..10) {
+                _ if names.contains(&FROM_REPLICA) => &[PAIR],
+                _ if names.contains(&"grow") => &[STORE],
                 0 => &[SHOP, STORE],
-                1..6 => &[SHOP],
+                1..5 => &[SHOP],
+                5..7 => &[PAIR],
                 _ => &[STORE],
             },
             operators: if operations.is_empty() { 0 } else { pick([1, 2, 3, 3, 4]) },

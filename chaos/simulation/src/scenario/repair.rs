@@ -8,7 +8,7 @@ use crate::checks::settled::{members, problems, status};
 use crate::cluster::{self, query, within};
 use crate::history::{Effect, history};
 use crate::operations::Command;
-use crate::projects::{COPY, Release, SHOP, STORE, servers};
+use crate::projects::{COPY, PAIR, Release, SHOP, STORE, servers};
 use crate::random::{chance, pick};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -92,6 +92,9 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
             (ProblemKind::PendingEdit, Some(line)) if has_refused_edit().await => {
                 command("", line, &[]).await
             }
+            (ProblemKind::OperationInterrupted, Some(line)) if line.contains("--from-replica") => {
+                command("", &format!("{line} --yes"), &[Effect::Stop, Effect::SetBack]).await
+            }
             (ProblemKind::RestoreIncomplete | ProblemKind::OperationInterrupted, Some(line)) => {
                 command("", line, &[Effect::Stop, Effect::Redefine, Effect::SetBack]).await
             }
@@ -113,22 +116,21 @@ async fn replace_or_remove(problem: &Problem) -> Result<String, String> {
     if volume == "spare" {
         return command("", "volume rm spare --yes", &[]).await;
     }
-    let is_member = servers(STORE).any(|member| member.name == volume);
-    let line = if is_member {
-        format!("service replace {volume} --empty --yes")
-    } else {
+    let project = match volume {
+        "a" | "b" | "c" | "d" | "e" => STORE,
+        "primary" | "replica" | "certs" => PAIR,
+        _ => SHOP,
+    };
+    let line = if project == SHOP || volume == "certs" {
         "recover --yes".to_owned()
+    } else {
+        format!("service replace {volume} --empty --yes")
     };
     let replaced = command("", &line, &[Effect::Override]).await;
     if replaced.is_ok() {
         return replaced;
     }
-    command(
-        if is_member { STORE } else { SHOP },
-        "down --volumes --yes",
-        &[Effect::Stop, Effect::SetBack],
-    )
-    .await
+    command(project, "down --volumes --yes", &[Effect::Stop, Effect::SetBack]).await
 }
 
 async fn has_refused_edit() -> bool {
