@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
-use flocker_gossip::model::ServiceSpec;
+use flocker_gossip::model::{ContainerOptions, ServiceSpec};
 use flocker_proxy::SessionPolicy;
 use futures_util::future::BoxFuture;
 use zeroize::Zeroizing;
@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 use super::Context;
 use super::lookup::remote_master;
 use super::rpc_client::query_peer;
+use crate::agent::model::Decode as _;
 use crate::agent::rpc::AddedRequest;
 use crate::engine::exec::{Order, Output};
 use crate::manifest::SecretValue;
@@ -74,7 +75,7 @@ pub(crate) async fn read_mysql_key(
         loop {
             match attached.output.recv().await? {
                 Output::Out(bytes) if key.len() + bytes.len() <= MAX_KEY_BYTES => {
-                    key.extend_from_slice(&bytes)
+                    key.extend_from_slice(&bytes);
                 }
                 Output::Ended(_) => return Some(SecretValue::new(key)),
                 _ => return None,
@@ -95,7 +96,11 @@ enum Source<'a> {
 /// The variables of the official images: those that name a user, its default name, and those with its password.
 type Account = (&'static [&'static str], Option<&'static str>, &'static [&'static str]);
 
-const POSTGRES: &[Account] = &[(&["POSTGRES_USER"], Some("postgres"), &["POSTGRES_PASSWORD"])];
+const POSTGRES: &[Account] = &[(
+    &["POSTGRES_USER", "PATRONI_SUPERUSER_USERNAME"],
+    Some("postgres"),
+    &["POSTGRES_PASSWORD", "PATRONI_SUPERUSER_PASSWORD"],
+)];
 const MYSQL: &[Account] = &[
     (&[], Some("root"), &["MARIADB_ROOT_PASSWORD", "MYSQL_ROOT_PASSWORD"]),
     (&["MARIADB_USER", "MYSQL_USER"], None, &["MARIADB_PASSWORD", "MYSQL_PASSWORD"]),
@@ -147,6 +152,11 @@ fn from_variables(
     read(passwords.iter().find_map(source)?)
 }
 
+/// `carry-sessions: false` forbids the use of passwords. Every member has that setting, without its file's asking.
+fn may_ask(options: &ContainerOptions) -> bool {
+    !options.drain.ends_sessions || options.ensemble().is_some()
+}
+
 impl SessionPolicy for Sessions {
     fn volume(&self, service: ServiceId) -> Option<VolumeId> {
         let view = self.0.upgrade()?.map_view();
@@ -175,6 +185,9 @@ impl SessionPolicy for Sessions {
         let Some(cx) = self.0.upgrade() else { return Vec::new() };
         let view = cx.map_view();
         let Some(spec) = view.service(&service).map(|it| &it.spec) else { return Vec::new() };
+        if !may_ask(spec.options()) {
+            return Vec::new();
+        }
         let mut users = Vec::new();
         for (names, default, _) in accounts(protocol) {
             let source = names.iter().find_map(|name| source_of(&spec.environment, name));
@@ -215,11 +228,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_member_is_asked_although_it_carries_no_sessions() {
+        let mut options = ContainerOptions::default();
+        assert!(may_ask(&options));
+        options.drain.ends_sessions = true;
+        assert!(!may_ask(&options));
+        options.change_behaviour(|it| it.member_of = Some("db".to_owned()));
+        assert!(may_ask(&options));
+    }
+
+    #[test]
     fn a_password_belongs_only_to_the_user_that_its_variables_name() {
         let (postgres, mysql) = (Protocol::Postgres, Protocol::Mysql);
         let cases = [
             ("POSTGRES_PASSWORD=a", postgres, "postgres", Some("a")),
             ("POSTGRES_PASSWORD=a", postgres, "app", None),
+            ("PATRONI_SUPERUSER_PASSWORD=a", postgres, "postgres", Some("a")),
             ("POSTGRES_PASSWORD=a", mysql, "postgres", None),
             ("POSTGRES_USER=app POSTGRES_PASSWORD=a", postgres, "postgres", None),
             ("POSTGRES_USER_FILE=u POSTGRES_PASSWORD_FILE=p", postgres, "in u", Some("in p")),

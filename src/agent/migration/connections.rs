@@ -192,7 +192,7 @@ fn refusal(cx: &Context, service: ServiceId, what: &str, waited: Duration) -> Ap
     let connections = cx.proxy.connections(service);
     let hint = if connections.iter().any(|(it, _)| it.obstacle == Some(Obstacle::Unobservable)) {
         "the server cannot be asked whether its encrypted sessions are in a transaction: give an \
-         administrator's password in x-flocker.password-files and leave carry-sessions on, or \
+         administrator's password in x-flocker.password-files, or \
          close them with 'flocker move --force'"
     } else {
         "try again when they have finished, or interrupt them with 'flocker move --force'"

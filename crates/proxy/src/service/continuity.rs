@@ -29,6 +29,7 @@ pub trait SessionPolicy: Debug + Send + Sync {
     ) -> Option<Zeroizing<Vec<u8>>>;
 
     /// The users as whom a node may ask the server about encrypted sessions, the most privileged first.
+    /// Without any, a drain ends such sessions as it ends other connections.
     fn users(&self, _service: ServiceId, _protocol: Protocol) -> Vec<String> {
         Vec::new()
     }
@@ -81,10 +82,8 @@ impl Continuity {
         self.policy.get()?.password(service, protocol, user)
     }
 
-    /// None for a service that carries no sessions: nodes use no password of it.
     pub(crate) fn users(&self, service: ServiceId, protocol: Protocol) -> Vec<String> {
-        let policy = self.policy.get().filter(|_| self.is_enabled(service));
-        policy.map(|it| it.users(service, protocol)).unwrap_or_default()
+        self.policy.get().map(|it| it.users(service, protocol)).unwrap_or_default()
     }
 
     pub(crate) async fn mysql_key(

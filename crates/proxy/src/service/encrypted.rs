@@ -80,7 +80,7 @@ impl Encrypted {
         self.is_watched.store(true, SeqCst);
     }
 
-    /// The connection is readable after all, or has no transaction to lose.
+    /// The connection is readable after all, has no transaction to lose, or must not be asked about.
     pub(crate) fn forget(&self) {
         if self.is_watched.swap(false, SeqCst) {
             *locked(&self.state) = None;

@@ -87,6 +87,10 @@ struct Cluster {
 
 impl Cluster {
     async fn start(recipe: &'static Recipe) -> Self {
+        Self::with_policy(recipe, Arc::new(Policy)).await
+    }
+
+    async fn with_policy(recipe: &'static Recipe, policy: Arc<dyn SessionPolicy>) -> Self {
         // A failing test shows why each session ended.
         let log =
             tracing_subscriber::fmt().with_env_filter("flocker_proxy::protocol::session=debug");
@@ -102,7 +106,7 @@ impl Cluster {
         for number in 1..=3 {
             // A real server on busy cores may need all the time that it gets in production.
             let node = mesh.node(number, ProxyConfig::default()).await;
-            node.proxy.set_session_policy(Arc::new(Policy));
+            node.proxy.set_session_policy(Arc::clone(&policy));
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
             links.push(listener.local_addr().expect("an address").port());
             mesh.spawn(serve_links(node.clone(), listener, mesh.shutdown.clone()));

@@ -1,7 +1,7 @@
 //! Asks a local database server what its encrypted connections are doing, for as long as a move waits for them
 //! ([why](../../../../../docs/adr/0052-encrypted-database-sessions.md)).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +42,8 @@ pub(crate) struct Monitor<'a> {
     /// By port.
     servers: HashMap<u16, Box<dyn SessionList>>,
     failed_at: HashMap<u16, Instant>,
+    /// The users that the server on a port has refused. Further attempts could lock their accounts.
+    denied: HashSet<(u16, String)>,
 }
 
 /// The number in a column of a text result.
@@ -60,7 +62,13 @@ async fn connect(endpoint: &Endpoint) -> io::Result<Backend> {
 
 impl<'a> Monitor<'a> {
     pub(crate) fn new(shared: &'a Shared, service: &'a Service) -> Self {
-        Self { shared, service, servers: HashMap::new(), failed_at: HashMap::new() }
+        Self {
+            shared,
+            service,
+            servers: HashMap::new(),
+            failed_at: HashMap::new(),
+            denied: HashSet::new(),
+        }
     }
 
     /// Keeps the reports current until `work` is done.
@@ -90,6 +98,12 @@ impl<'a> Monitor<'a> {
                 .collect();
             let mut lists = HashMap::new();
             for (connection, (protocol, endpoint, mark)) in &marked {
+                if !self.servers.contains_key(&endpoint.port)
+                    && self.shared.continuity.users(self.service.id, *protocol).is_empty()
+                {
+                    connection.upgrade().inspect(|it| it.encrypted.forget());
+                    continue;
+                }
                 let list = lists.entry(endpoint.port).or_insert(None);
                 if list.is_none() {
                     *list = Some(self.ask(*protocol, endpoint).await);
@@ -129,6 +143,9 @@ impl<'a> Monitor<'a> {
         let owner = (self.shared, self.service);
         let mut first_error = None;
         for user in self.shared.continuity.users(self.service.id, protocol) {
+            if self.denied.contains(&(endpoint.port, user.clone())) {
+                continue;
+            }
             let attempt = async {
                 let backend = connect(endpoint).await?;
                 let mut server = match protocol {
@@ -144,7 +161,12 @@ impl<'a> Monitor<'a> {
                     self.servers.insert(endpoint.port, server);
                     return Ok(reports);
                 }
-                Err(error) => first_error = first_error.or(Some(error)),
+                Err(error) => {
+                    if error.kind() == io::ErrorKind::PermissionDenied {
+                        self.denied.insert((endpoint.port, user.clone()));
+                    }
+                    first_error = first_error.or(Some(error));
+                }
             }
         }
         Err(first_error.unwrap_or_else(|| io::Error::other("no account is known")))

@@ -1,5 +1,6 @@
 //! Sessions with TLS outside routes: a move carries them, or else asks the server for their transactions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_proxy::{Drained, Obstacle};
@@ -7,26 +8,27 @@ use futures_util::future::join_all;
 
 use super::mariadb::{self, MARIADB};
 use super::postgres::{POSTGRES, psql};
-use super::{Cluster, PATIENCE, Recipe, Session, is_lost};
+use super::{Cluster, PATIENCE, Recipe, Session, ThreadSpy, is_lost};
 use crate::harness::SERVICE;
 
-/// Starts a server with these options, and a certificate for this subject in its data directory.
-async fn start(recipe: &Recipe, subject: &str, options: &str) -> Cluster {
+/// A server with these options, and a certificate for this subject in its data directory.
+fn with_tls(recipe: &Recipe, subject: &str, options: &str) -> &'static Recipe {
     let made = rcgen::generate_simple_self_signed([subject.to_owned()]).expect("a certificate");
     let pem = made.cert.pem() + &made.signing_key.serialize_pem();
     let initialize =
         format!("{}\numask 077; echo '{pem}' >data/server-key.pem", recipe.initialize).leak();
     let serve = format!("{} {options}", recipe.serve).leak();
-    Cluster::start(Box::leak(Box::new(Recipe { initialize, serve, route: recipe.route }))).await
+    Box::leak(Box::new(Recipe { initialize, serve, route: recipe.route }))
 }
 
-async fn start_postgres() -> Cluster {
-    start(&POSTGRES, "db", "-l --ssl_cert_file=server-key.pem --ssl_key_file=server-key.pem").await
+fn postgres() -> &'static Recipe {
+    with_tls(&POSTGRES, "db", "-l --ssl_cert_file=server-key.pem --ssl_key_file=server-key.pem")
 }
 
 /// It claims a release that has TLS by default.
 async fn start_mariadb(subject: &str) -> Cluster {
-    start(&MARIADB, subject, "--version=11.8.0-MariaDB --ssl-cert=$PWD/data/server-key.pem").await
+    let options = "--version=11.8.0-MariaDB --ssl-cert=$PWD/data/server-key.pem";
+    Cluster::start(with_tls(&MARIADB, subject, options)).await
 }
 
 fn mariadb_client(port: u16, user: &str) -> String {
@@ -84,7 +86,7 @@ pub(super) async fn check_busy_pool(cluster: &Cluster, client: impl Fn(u16, &str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_is_asked_for_its_transactions() {
-    let cluster = start_postgres().await;
+    let cluster = Cluster::start(postgres()).await;
     let mut admin = Session::open(&psql(cluster.port(0), "postgres"));
     let setup = "create table t (); grant all on t to public; begin; select 1;";
     assert_eq!(admin.ask(setup).await, "1");
@@ -95,13 +97,21 @@ async fn postgres_is_asked_for_its_transactions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_cannot_be_asked_needs_a_forced_move() {
-    let cluster = start_postgres().await;
+    let cluster = Cluster::start(postgres()).await;
     let mut session = Session::open(&psql(cluster.port(1), "postgres"));
     assert_eq!(session.ask("alter role postgres password 'new'; select 1;").await, "1");
     cluster.refuse_move().await;
     assert_eq!(cluster.inspect().await, [(Some(Obstacle::Unobservable), true)]);
     assert_eq!(session.ask("select 2;").await, "2");
     assert_eq!(cluster.master().drain(SERVICE, PATIENCE).await.tunnels_ended, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_without_users_ends_idle_sessions_in_an_unforced_move() {
+    let cluster = Cluster::with_policy(postgres(), Arc::new(ThreadSpy::default())).await;
+    let mut session = Session::open(&psql(cluster.port(1), "postgres"));
+    assert_eq!(session.ask("select 1;").await, "1");
+    assert_eq!(drain(&cluster).await.tunnels_ended, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
