@@ -249,7 +249,7 @@ fn outcome<'a>(
                 ));
             }
             let effect = match rests.voters.len() {
-                1 => "has no master until a replica is promoted or its member is replaced",
+                1 => "has no master until you recover it as status advises",
                 _ => "loses a voter until another node replaces it",
             };
             found.means.push(format!("volume {volume} {effect}"));

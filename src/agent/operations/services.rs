@@ -24,7 +24,7 @@ use crate::agent::context::rpc_client::{self, call_peer};
 use crate::agent::deploy::{self, Existing, Plan};
 use crate::agent::diagnosis::mesh_status;
 use crate::agent::rpc::{Reply, Request, ServiceReport};
-use crate::agent::service::stateless;
+use crate::agent::service::{pairs, stateless};
 use crate::agent::state::lifecycle::Phase;
 use crate::agent::volume::pending_edits::{self, Outcome, master_of};
 use crate::api::{
@@ -198,6 +198,9 @@ pub(super) async fn ensure_stopped(
 ) -> Result<(), ApiError> {
     let mut wanted = find_service(cx, name)?;
     if wanted.stopped != stopped {
+        if !stopped {
+            pairs::require_recovered(cx, &wanted)?;
+        }
         wanted.stopped = stopped;
         amend(cx, &wanted).await?;
         replacement::unhold(cx, name).await?;

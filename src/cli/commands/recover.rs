@@ -80,7 +80,11 @@ fn describe(plan: &RecoveryPlan, args: &Recover) -> String {
         let target = promotion(volume, args).and_then(|request| request.node.as_ref());
         let action = match (target, volume.snapshot_at, &volume.member) {
             (Some(node), None, _) => format!("stays on {node}, with all its writes"),
-            (Some(node), Some(at), _) => format!(
+            (Some(node), Some(at), Some(_)) => format!(
+                "continues on {node} from the snapshot of {}, without later writes; if a read replica has those, omit --with-members",
+                time(at)
+            ),
+            (Some(node), Some(at), None) => format!(
                 "continues on {node} from the snapshot of {}, without later writes",
                 time(at)
             ),

@@ -257,7 +257,7 @@ fn a_member_runs_until_its_node_learns_of_a_replacement_and_informed_nodes_shut_
 
 #[test]
 fn the_model_fails_without_each_rule() {
-    let violation = |without| explore(without).err().expect("a violation");
+    let violation = |without| explore(without).expect_err("a violation");
     let early = ["a member depends on other nodes", "it starts unannounced"];
     assert!(early.contains(&violation(Without::SoleVoter)));
     assert_eq!(violation(Without::Claims), "an earlier replacement outranks a later one");
