@@ -13,7 +13,7 @@ use flocker_replicate::{Heads, VolumeProgress};
 use super::diff;
 use super::queue::WorkQueue;
 use crate::agent::context::Context;
-use crate::agent::state::annotations::ISOLATION_LIFTED;
+use crate::agent::state::annotations::{ISOLATION_LIFTED, MIRROR};
 
 /// What the last pass saw.
 #[derive(Debug, Default)]
@@ -38,7 +38,9 @@ impl Triggers {
                 Some(volumes) => volumes.into_iter().for_each(|v| queue.concern(v)),
                 None => queue.concern_all(),
             }
-            if ISOLATION_LIFTED.all(&self.map).ne(ISOLATION_LIFTED.all(&map)) {
+            if ISOLATION_LIFTED.all(&self.map).ne(ISOLATION_LIFTED.all(&map))
+                || MIRROR.digest(&self.map) != MIRROR.digest(&map)
+            {
                 queue.concern_all();
             }
             self.map = map;

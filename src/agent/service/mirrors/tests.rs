@@ -68,5 +68,9 @@ async fn readers_wait_and_status_says_why_while_the_volume_is_too_large() {
     .await;
     cluster.until_state("db", ServiceState::Waiting).await;
     node.write(setup.volume, "ca", "small");
+    eventually("it is published", async || certificate(node)).await;
+    // The time is virtual. The reader must not wait for the periodic pass over all volumes.
+    let published = node.cx.now();
     cluster.running("db").await;
+    assert!(node.cx.now() - published < Duration::from_secs(5));
 }
