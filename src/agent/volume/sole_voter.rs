@@ -19,7 +19,9 @@ pub(super) fn next_step(observed: &ObservedState<'_>) -> Step {
     if !can_wait || observed.in_hand || observed.now < observed.tries.retry_at {
         return usual;
     }
-    if config.joint.is_none() && config.voters[..] != [observed.me] {
+    // Until a change of voters is complete, the lease can still end.
+    let must_wait = config.joint.is_some() && matches!(usual, Step::Start { .. });
+    if must_wait || (config.joint.is_none() && config.voters[..] != [observed.me]) {
         return Step::TakeVote;
     }
     let is_known = observed

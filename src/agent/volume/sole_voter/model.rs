@@ -263,3 +263,24 @@ fn the_model_fails_without_each_rule() {
     assert_eq!(violation(Without::Claims), "an earlier replacement outranks a later one");
     assert_eq!(violation(Without::Filter), "a deposed instance reaches a peer");
 }
+
+#[test]
+fn a_member_does_not_start_during_a_change_of_voters() {
+    let spec = volume();
+    let member = service(&spec);
+    let epoch = Epoch::ZERO.next();
+    let former = Some(spec.birth.voters.clone());
+    for (joint, expected) in [(former, Step::TakeVote), (None, Step::Start { epoch })] {
+        let voters = VoterConfig { joint, ..sole(0, epoch) };
+        let placed = Placement { epoch, voters: voters.clone(), ..placement(&spec, store(0), 0) };
+        let state = ObservedState {
+            placement: Some(&placed),
+            service: Some(&member),
+            lease: Lease::Held { epoch },
+            voters: Some(&voters),
+            copy: LocalCopy { has_snapshot: true, promoted: Some(epoch) },
+            ..observed(&spec, store(0))
+        };
+        assert_eq!(super::next_step(&state), expected);
+    }
+}
