@@ -6,7 +6,7 @@ use flocker::api::{Availability, Liveness, Problem, ProblemKind};
 
 use crate::checks::settled::{members, problems, status};
 use crate::cluster::{self, query, within};
-use crate::history::{Effect, history};
+use crate::history::{Action, Effect, Outcome, history};
 use crate::operations::Command;
 use crate::projects::{COPY, PAIR, Release, SHOP, STORE, servers};
 use crate::random::{chance, pick};
@@ -98,6 +98,7 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
             (ProblemKind::RestoreIncomplete | ProblemKind::OperationInterrupted, Some(line)) => {
                 command("", line, &[Effect::Stop, Effect::Redefine, Effect::SetBack]).await
             }
+            (ProblemKind::RestoreIncomplete, None) => repeat_restore().await,
             (ProblemKind::NoMaster, Some(line)) if has_lost_nodes => {
                 command("", &format!("{line} --yes"), &[Effect::Override]).await
             }
@@ -108,6 +109,17 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
         drop(outcome);
     }
     Ok(problems)
+}
+
+/// For a volume that no service uses yet, status only says to repeat the restore.
+async fn repeat_restore() -> Result<String, String> {
+    let is_unfinished = |action: &&Action| {
+        action.outcome == Outcome::Unknown && action.text.contains("backup restore")
+    };
+    let action =
+        history().actions.iter().rfind(is_unfinished).cloned().ok_or("no restore has failed")?;
+    let (_, line) = action.text.split_once("flocker ").ok_or("it is no command")?;
+    command("", line, action.effects).await
 }
 
 /// For a volume whose master is gone for good. Without any replica, its project has to begin again.
