@@ -22,16 +22,9 @@ pub(crate) fn replicate() {
     let containers = cluster::containers();
     // The network drops the packets of a replaced instance.
     let current = |service| {
-        let newest = |own: &&Container| {
-            !history()
-                .writes
-                .iter()
-                .any(|write| write.volume == own.launch.volume && write.epoch > own.launch.epoch)
-        };
-        containers
-            .iter()
-            .filter(|own| own.service == service && own.serves() && !own.is_frozen)
-            .find(newest)
+        containers.iter().find(|own| {
+            own.service == service && own.serves() && !own.is_frozen && !own.is_replaced()
+        })
     };
     let (Some(primary), Some(replica)) = (current(PRIMARY), current(REPLICA)) else { return };
     let can_write = !cluster::machines()[replica.node].state().is_disk_full;

@@ -64,7 +64,10 @@ impl Watch {
     fn look(&mut self, has_ended: bool) {
         let mut all = cluster::containers();
         all.retain(|own| {
-            self.action.concerns(own.service.project) && !own.is_fenced && !own.is_stopping
+            self.action.concerns(own.service.project)
+                && !own.is_fenced
+                && !own.is_stopping
+                && !own.is_replaced()
         });
         let each = |service: Service, test: &dyn Fn(&Container) -> bool| {
             let mut own = all.iter().filter(|own| own.service == service).peekable();

@@ -60,6 +60,15 @@ impl Container {
             && !self.is_job()
     }
 
+    /// Whether it runs on although a later generation has written to its volume.
+    pub(crate) fn is_replaced(&self) -> bool {
+        let Launch { volume, epoch, .. } = *self.launch;
+        history()
+            .writes
+            .iter()
+            .any(|write| write.volume == volume && write.epoch.generation > epoch.generation)
+    }
+
     /// The directory that it has at `/data`.
     pub(crate) fn data(&self) -> PathBuf {
         let mut mounts =
