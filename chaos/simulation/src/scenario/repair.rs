@@ -114,7 +114,7 @@ pub(super) async fn follow_advice() -> Result<Vec<Problem>, String> {
 /// For a volume that no service uses yet, status only says to repeat the restore.
 async fn repeat_restore() -> Result<String, String> {
     let is_unfinished = |action: &&Action| {
-        action.outcome == Outcome::Unknown && action.text.contains("backup restore")
+        action.outcome != Outcome::Done && action.text.contains("backup restore")
     };
     let action =
         history().actions.iter().rfind(is_unfinished).cloned().ok_or("no restore has failed")?;
