@@ -13,7 +13,7 @@ pub enum ConnectionKind {
     Mysql,
     /// Redis or Valkey.
     Redis,
-    /// HTTP/1.1 outside a route. In [`Work`], any HTTP request.
+    /// HTTP/1.1 outside a route. In [`Work`](crate::Work), any HTTP request.
     Http,
     /// A WebSocket, or server-sent events outside a route.
     Stream,
