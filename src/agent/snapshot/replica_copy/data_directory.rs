@@ -8,6 +8,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::agent::volume::staging::STAGING;
 
@@ -116,7 +117,7 @@ pub(super) fn make_primary(copy: &Path, previous: &Path) -> io::Result<()> {
         Database::Mysql => ["master.info", "relay-log.info", "multi-master.info", "auto.cnf"]
             .iter()
             .try_for_each(|name| remove(&data.join(name))),
-        Database::Redis => load_from_dump(&data, &log_name(previous.as_ref().unwrap_or(&data))?),
+        Database::Redis => load_from_dump(&data, previous.as_ref().unwrap_or(&data)),
     }
 }
 
@@ -175,29 +176,79 @@ fn end_standby(data: &Path) -> io::Result<()> {
     own_like(&path, data)
 }
 
-/// The `appendfilename` of the Redis server that wrote this directory.
-fn log_name(data: &Path) -> io::Result<PathBuf> {
-    let is_final = |name: &PathBuf| !name.as_os_str().as_bytes().starts_with(b"temp-");
-    let mut parts = entries(&data.join("appendonlydir"))?.into_iter().filter(is_final);
-    let manifest = parts.find(|name| name.extension().is_some_and(|end| end == "manifest"));
-    // A container chose the name, which must not become "." or "..".
-    let stem =
-        manifest.and_then(|name| Some(PathBuf::from(Path::new(name.file_stem()?).file_name()?)));
-    Ok(stem.unwrap_or_else(|| PathBuf::from("appendonly.aof")))
+/// A Redis server's `appenddirname` and `appendfilename`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct RedisLog {
+    directory: PathBuf,
+    name: PathBuf,
+}
+
+impl Default for RedisLog {
+    fn default() -> Self {
+        Self { directory: "appendonlydir".into(), name: "appendonly.aof".into() }
+    }
+}
+
+impl RedisLog {
+    /// Reads the names from a data directory: from a manifest, or before Redis 7 from a single file.
+    fn of(data: &Path) -> io::Result<Option<Self>> {
+        let is_kind = |name: &Path, extension: &str| {
+            name.extension().is_some_and(|own| own == extension)
+                && !name.as_os_str().as_bytes().starts_with(b"temp-")
+        };
+        let mut manifests = Vec::new();
+        let mut files = Vec::new();
+        for entry in entries(data)? {
+            let parts = entries(&data.join(&entry))?;
+            for part in parts.iter().filter(|part| is_kind(part, "manifest")) {
+                // A container chose the name, which must not become "." or "..".
+                let name = part.file_stem().and_then(|stem| Path::new(stem).file_name());
+                manifests
+                    .extend(name.map(|name| Self { directory: entry.clone(), name: name.into() }));
+            }
+            if is_kind(&entry, "aof") && is_file(&data.join(&entry)) {
+                files.push(Self { name: entry, ..Self::default() });
+            }
+        }
+        let mut found = if manifests.is_empty() { files } else { manifests };
+        if found.len() > 1 {
+            return Err(io::Error::other(
+                "a Redis directory has several append-only files or directories: remove those that are not in use",
+            ));
+        }
+        Ok(found.pop())
+    }
+
+    fn modified(&self, data: &Path) -> io::Result<Option<SystemTime>> {
+        let directory = data.join(&self.directory);
+        let parts = entries(&directory)?.into_iter().map(|part| directory.join(part));
+        Ok(parts.chain([data.join(&self.name)]).filter_map(|path| modified(&path)).max())
+    }
+
+    fn remove(&self, data: &Path) -> io::Result<()> {
+        remove(&data.join(&self.directory))?;
+        remove(&data.join(&self.name))
+    }
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    path.symlink_metadata().and_then(|found| found.modified()).ok()
 }
 
 /// With `appendonly`, Redis ignores its dump, and would start empty on the files of a replica without that setting.
 /// A dump is also a valid append-only file.
-fn load_from_dump(data: &Path, log_name: &Path) -> io::Result<()> {
-    let [dump, logs] = ["dump.rdb", "appendonlydir"].map(|own| data.join(own));
-    let log = data.join(log_name);
-    let modified = |path: &Path| path.symlink_metadata().and_then(|found| found.modified()).ok();
-    let newest = entries(&logs)?.iter().filter_map(|name| modified(&logs.join(name))).max();
-    if !is_file(&dump) || newest.max(modified(&log)) > modified(&dump) {
-        return Ok(());
+fn load_from_dump(data: &Path, previous: &Path) -> io::Result<()> {
+    let copied = RedisLog::of(data)?.unwrap_or_default();
+    let wanted = RedisLog::of(previous)?.unwrap_or_else(|| copied.clone());
+    let dump = data.join("dump.rdb");
+    if !is_file(&dump) || copied.modified(data)? > modified(&dump) {
+        return (copied == wanted).then_some(()).ok_or_else(|| io::Error::other(
+            "the replica's append-only file has another name than the primary's: start the replica, so that it can save a dump",
+        ));
     }
-    remove(&logs)?;
-    remove(&log)?;
+    copied.remove(data)?;
+    wanted.remove(data)?;
+    let log = data.join(wanted.name);
     fs::copy(&dump, &log)?;
     own_like(&log, &dump)
 }
@@ -251,12 +302,26 @@ mod tests {
 
     #[test]
     fn the_dump_gets_the_name_of_the_append_only_file_of_the_primary() {
-        for (manifest, log) in [("db.aof.manifest", "db.aof"), ("...manifest", "appendonly.aof")] {
+        for (file, log) in [
+            ("appendonlydir/db.aof.manifest", "db.aof"),
+            ("logs/db.manifest", "db"),
+            ("db.aof", "db.aof"),
+            ("appendonlydir/...manifest", "appendonly.aof"),
+        ] {
             let copy = directory(&[("dump.rdb", "new")]);
-            let previous = directory(&[(format!("appendonlydir/{manifest}").as_str(), "")]);
+            let previous = directory(&[(file, "")]);
             make_primary(copy.path(), previous.path()).unwrap();
             assert_eq!(text(&copy, log).unwrap(), "new");
         }
+    }
+
+    #[test]
+    fn redis_files_that_the_primary_may_not_find_are_refused() {
+        let copy = directory(&[("appendonly.aof", "new")]);
+        assert!(make_primary(copy.path(), directory(&[("db.aof", "")]).path()).is_err());
+        let copy = directory(&[("dump.rdb", "new")]);
+        let previous = directory(&[("one.aof", ""), ("other.aof", "")]);
+        assert!(make_primary(copy.path(), previous.path()).is_err());
     }
 
     #[test]
