@@ -28,7 +28,7 @@ pub struct Cluster {
     pub kind: String,
     /// The indices of the services. A doubtful cluster may include the members of a certain one.
     pub members: Vec<usize>,
-    /// Why they may be unrelated.
+    /// Why they are only advised.
     pub doubt: Option<Doubt>,
 }
 
@@ -36,12 +36,6 @@ pub struct Cluster {
 #[must_use]
 pub fn recognize(all: &[Candidate]) -> Vec<(&'static str, Vec<usize>)> {
     Survey::of(all).certain()
-}
-
-/// See [`Survey::fixed_primary`]. `all` are the project's services.
-#[must_use]
-pub fn fixed_primary(all: &[Candidate], members: &[usize]) -> Option<usize> {
-    Survey::of(all).fixed_primary(members)
 }
 
 /// A project's services, and whom each of them names.
@@ -61,11 +55,19 @@ impl<'a> Survey<'a> {
         primary::fixed(&self.0, members)
     }
 
-    /// The certain clusters, and then the doubtful ones.
+    /// Whether nothing elects among these members, and their primary may be any instance of a set.
+    #[must_use]
+    pub fn is_unelected_set(&self, members: &[usize]) -> bool {
+        primary::is_unelected_set(&self.0, members)
+    }
+
+    /// The clusters, in the order of their evidence.
     #[must_use]
     pub fn clusters(&self) -> Vec<Cluster> {
-        let certain =
-            |(kind, members): (&str, _)| Cluster { kind: kind.to_owned(), members, doubt: None };
+        let certain = |(kind, members): (&str, Vec<usize>)| {
+            let doubt = self.is_unelected_set(&members).then_some(Doubt::Unelected);
+            Cluster { kind: kind.to_owned(), members, doubt }
+        };
         let mut found: Vec<_> = self.certain().into_iter().map(certain).collect();
         self.add_general(&mut found, None, Server::is_mutual_peer);
         for kind in KINDS {

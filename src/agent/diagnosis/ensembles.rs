@@ -10,9 +10,9 @@ use crate::agent::context::Context;
 use crate::agent::context::placement::master_of;
 use crate::agent::finding::{Finding, Kind};
 use crate::agent::model::Decode as _;
-use crate::agent::state::pairs::Pair;
+use crate::agent::state::pairs::{Pair, is_unelected};
 use crate::agent::state::{ensembles, updates};
-use crate::api::{ServiceState, Status, VolumeStatus};
+use crate::api::{ServiceState, Status, VolumeState, VolumeStatus};
 use crate::manifest::recognition::needs_majority;
 
 pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
@@ -54,6 +54,7 @@ pub(super) fn member_volumes(view: &MapView) -> Vec<VolumeId> {
         .filter(|service| {
             service.options().ensemble().is_some() && !ensembles::was_setup(view, service)
         })
+        .filter(|member| !is_unelected(view, member))
         .filter_map(|member| member.volume_id())
         .filter(|id| Pair::with_primary_on(view, *id).is_none())
         .filter(|id| {
@@ -78,9 +79,24 @@ fn about_volume(
         let id = Kind::MemberFailover.of_service(name);
         return found.push(Finding::warning(id, text).command(command));
     }
+    let lacks_elector = is_unelected(view, member);
+    let role = if lacks_elector {
+        "is a member, and nothing seems to elect a primary: without the primary's node, writes stop"
+    } else {
+        VolumeStatus::OF_MEMBER
+    };
     for shown in status.volumes.iter_mut().filter(|it| it.id == volume.id) {
-        shown.why_not = Some(format!("{name} {}", VolumeStatus::OF_MEMBER));
+        shown.why_not = Some(format!("{name} {role}"));
+        // No election is held for a member's volume.
+        if shown.state == VolumeState::Electing && !cx.is_live(master) {
+            shown.state = VolumeState::NeedsDecision;
+        }
     }
+    let caution = if lacks_elector {
+        ". If it is the primary, nothing takes over, and its replacement can erase newer data: first name a snapshot of a replica"
+    } else {
+        ""
+    };
     let id = Kind::NoMaster.of_volume(&volume.name);
     for one in found.iter_mut().filter(|one| one.id == id && !one.is_forced) {
         one.command = None;
@@ -92,7 +108,8 @@ fn about_volume(
         } else {
             format!("until {node} returns; if that is gone for good,")
         };
-        let text = format!("member {name} is down {state} see 'flocker service replace --help'");
+        let text =
+            format!("member {name} is down {state} see 'flocker service replace --help'{caution}");
         *entry = Finding::warning(id.clone(), text).caused_by([Kind::NodeDown.of_node(&node)]);
     }
 }

@@ -1,5 +1,7 @@
 //! What the map says of pairs: ensembles that elect nothing, with a fixed primary and its read replicas. Pure.
 
+use std::collections::BTreeMap;
+
 use flocker_base::VolumeId;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
@@ -8,7 +10,7 @@ use super::annotations::{PROMOTED_REPLICA, SNAPSHOT};
 use super::{ensembles, lifecycle, snapshot_names};
 use crate::agent::deploy::project::unit;
 use crate::agent::model::Decode as _;
-use crate::manifest::recognition::{Candidate, fixed_primary};
+use crate::manifest::recognition::{Candidate, Survey};
 
 /// Begins the name of a replica's snapshot that may have writes which the primary lacks.
 pub(crate) const BEFORE_RESYNC: &str = "before-resync-";
@@ -49,6 +51,26 @@ impl<'a> Pair<'a> {
 
 /// The primary among members without a label, as release 0.3 deployed them.
 fn recognized(view: &MapView, members: &[&ServiceSpec]) -> Option<usize> {
+    let (all, own) = candidates(view, members)?;
+    let primary = Survey::of(&all).fixed_primary(&Vec::from_iter(own.keys().copied()))?;
+    own.get(&primary).copied()
+}
+
+/// Whether nothing seems to elect in this member's ensemble, whose primary may be any instance of a set.
+pub(crate) fn is_unelected(view: &MapView, member: &ServiceSpec) -> bool {
+    let members = ensembles::siblings(view, member);
+    members.iter().any(|one| one.member.is_some())
+        && members.iter().all(|one| one.options().fixed_primary().is_none())
+        && candidates(view, &members).is_some_and(|(all, own)| {
+            Survey::of(&all).is_unelected_set(&Vec::from_iter(own.into_keys()))
+        })
+}
+
+/// The project's services, and a map from indices in those to indices in `members`. `None` with a `primary` test.
+fn candidates(
+    view: &MapView,
+    members: &[&ServiceSpec],
+) -> Option<(Vec<Candidate>, BTreeMap<usize, usize>)> {
     let first = members.first().filter(|first| first.options().policy().primary.is_none())?;
     let project =
         view.projects().find(|project| project.services.values().any(|own| own == unit(first)))?;
@@ -64,8 +86,8 @@ fn recognized(view: &MapView, members: &[&ServiceSpec]) -> Option<usize> {
         ))
     });
     let (indices, all): (Vec<_>, Vec<_>) = candidates.unzip();
-    let own = Vec::from_iter((0..all.len()).filter(|at| indices[*at].is_some()));
-    indices[fixed_primary(&all, &own)?]
+    let own = indices.into_iter().enumerate().filter_map(|(at, index)| Some((at, index?)));
+    Some((all, own.collect()))
 }
 
 /// Whether its node has found that a read replica accepts writes.

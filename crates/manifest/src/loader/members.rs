@@ -6,10 +6,12 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use flocker_base::Name;
+use flocker_model::ContainerOptions;
 
 use super::mounts::{Mounts, Source};
 use super::networks::Membership;
 use super::service::Service;
+use crate::policy::FIXED_PRIMARY;
 use crate::project::{LocalFiles, Origin};
 use crate::recognition::{Candidate, Cluster, Doubt, Guess, Survey};
 
@@ -73,6 +75,11 @@ fn texts(source: &Source, directory: &Path) -> Vec<String> {
     sorted.iter().take(MAX_FILES).filter_map(|path| text(path)).collect()
 }
 
+/// Whether the file says how the primary is chosen.
+fn states_role(options: &ContainerOptions) -> bool {
+    options.label(FIXED_PRIMARY).is_some() || options.behaviour().primary.is_some()
+}
+
 /// Marks the recognized services, and returns what is left to [`attach`].
 pub(super) fn mark(
     services: &mut BTreeMap<Name, Service>,
@@ -99,6 +106,8 @@ pub(super) fn mark(
     let mut marked = BTreeSet::new();
     let mut groups = Vec::new();
     for Cluster { kind, members, doubt } in survey.clusters() {
+        let has_roles = members.iter().any(|index| states_role(options[*index]));
+        let doubt = doubt.filter(|doubt| *doubt != Doubt::Unelected || !has_roles);
         let name = match *counts.entry(kind.clone()).and_modify(|count| *count += 1).or_insert(1) {
             1 => kind,
             number => format!("{kind}-{number}"),
@@ -106,8 +115,8 @@ pub(super) fn mark(
         let listed: Vec<Name> =
             members.iter().take(MAX_ADVISED).map(|index| names[*index].clone()).collect();
         for &index in members.iter().filter(|index| marked.insert(**index)) {
-            // Those that only lack names get their own files too, so that the advice can be taken later.
-            if matches!(doubt, None | Some(Doubt::Unnamed)) {
+            // The likely ones get their own files too, so that the advice can be taken later.
+            if matches!(doubt, None | Some(Doubt::Unnamed | Doubt::Unelected)) {
                 options[index]
                     .change_behaviour(|own| own.recognized = Some((name.clone(), members.len())));
             }
@@ -126,6 +135,12 @@ pub(super) fn mark(
         }
     }
     for members in declared.into_values().chain(groups) {
+        let has_roles = members.iter().any(|index| states_role(options[*index]));
+        if !has_roles && survey.is_unelected_set(&members) {
+            for index in &members {
+                guesses.entry(names[*index].clone()).or_default().is_unelected = true;
+            }
+        }
         let Some(primary) = survey.fixed_primary(&members) else { continue };
         for index in members {
             let guess = guesses.entry(names[index].clone()).or_default();

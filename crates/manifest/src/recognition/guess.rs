@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 const LABEL: &str = "org.flocker.behaviour";
 const FIELD: &str = "guess";
 
-/// Why services that look like a cluster may be unrelated.
+/// Why services that look like a cluster are not made members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -26,6 +26,8 @@ pub enum Doubt {
     Coordinator,
     /// They are only called like a primary and its replicas.
     Names,
+    /// Their primary is an instance of a set, and nothing elects another.
+    Unelected,
 }
 
 impl fmt::Display for Doubt {
@@ -35,6 +37,7 @@ impl fmt::Display for Doubt {
             Self::Purpose => "one names another, but not in a known setting",
             Self::Coordinator => "they name the same coordinator, but not one another",
             Self::Names => "only their names suggest it",
+            Self::Unelected => "nothing seems to elect a primary among them",
         })
     }
 }
@@ -46,6 +49,8 @@ impl fmt::Display for Doubt {
 pub struct Guess {
     /// The fixed primary of its cluster, by its name in the file.
     pub primary: Option<Name>,
+    /// See [`super::Survey::is_unelected_set`].
+    pub is_unelected: bool,
     /// Why it is not recognized, a name for its possible cluster, and that cluster's first services.
     pub doubt: Option<(Doubt, String, Vec<Name>)>,
 }

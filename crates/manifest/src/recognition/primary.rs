@@ -14,7 +14,8 @@ const ELECTING_SETTINGS: Words = &[
 const ELECTOR_SETTINGS: Words = &["auto-failover", "dba.createcluster"];
 const REPLICA_SETTINGS: Words = &["-read-only", " read-only", "relay-log", "pg-basebackup"];
 
-pub(super) fn fixed(all: &[Server<'_>], indices: &[usize]) -> Option<usize> {
+/// The programs of these servers, if they are PostgreSQL, MySQL or Redis and nothing elects among them.
+fn without_elector(all: &[Server<'_>], indices: &[usize]) -> Option<Words> {
     let members: Vec<_> = indices.iter().filter_map(|index| all.get(*index)).collect();
     let runs = |programs: Words| members.iter().any(|one| one.own.runs(programs));
     let programs = [POSTGRES, MYSQL, REDIS].into_iter().find(|programs| runs(programs))?;
@@ -22,7 +23,25 @@ pub(super) fn fixed(all: &[Server<'_>], indices: &[usize]) -> Option<usize> {
         || runs(ELECTING_PROGRAMS)
         || members.iter().any(|one| one.own.enables(ELECTING_SETTINGS))
         || all.iter().any(|other| elects_for(other, all, indices, programs));
-    if elects || members.len() < 2 {
+    (!elects).then_some(programs)
+}
+
+pub(super) fn is_unelected_set(all: &[Server<'_>], indices: &[usize]) -> bool {
+    let members = || indices.iter().filter_map(|index| all.get(*index));
+    // Of these programs, only the kinds that elect have a shared setting.
+    let has_cluster_setting = |programs: Words| {
+        let mut kinds = KINDS.iter().filter(|kind| kind.programs == programs);
+        kinds.any(|kind| members().any(|one| one.own.has_any(kind.shared)))
+    };
+    members().any(|one| one.own.instances > 1)
+        && without_elector(all, indices).is_some_and(|programs| !has_cluster_setting(programs))
+        && fixed(all, indices).is_none()
+}
+
+pub(super) fn fixed(all: &[Server<'_>], indices: &[usize]) -> Option<usize> {
+    let programs = without_elector(all, indices)?;
+    let members: Vec<_> = indices.iter().filter_map(|index| all.get(*index)).collect();
+    if members.len() < 2 {
         return None;
     }
     let follows = |one: &Server<'_>| {

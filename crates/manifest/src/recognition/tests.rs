@@ -108,8 +108,24 @@ fn a_primary_is_fixed_unless_something_elects() {
         ("primary,secondary percona-server-mongodb", None),
         ("a,b postgres", None),
     ] {
-        assert_eq!(fixed_primary(&candidates(project), &[0, 1]), expected, "{project}");
+        assert_eq!(Survey::of(&candidates(project)).fixed_primary(&[0, 1]), expected, "{project}");
     }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_set_with_its_own_primary_is_a_cluster_only_if_something_elects() {
+    check(&[
+        ("r* redis --replicaof r-1 6379", "redis[0]Unelected"),
+        ("r*,extra redis --replicaof r-1 6379", "redis[0, 1]Unelected"),
+        ("p* postgres pg_basebackup -h p-1 -R", "postgres[0]Unelected"),
+        ("m* mariadb MASTER_HOST=m-1", "mysql[0]Unelected"),
+        ("a redis | r* redis --replicaof a 6379", "redis[0, 1]"),
+        ("r* redis --replicaof r-1 6379 | s* redis sentinel monitor m r-1 6379", "sentinel[1] redis[0]"),
+        ("r* redis --cluster-enabled yes | job x --cluster create r-1:6379", "redis[0]"),
+        ("p* postgres SCOPE=s HOSTS=e | e etcd", "patroni[0]"),
+        ("m* mariadb gcomm://m-1", "galera[0]"),
+    ]);
 }
 
 #[test]

@@ -102,6 +102,10 @@ impl Resolver<'_> {
         sizes.map(|it| usize::from(it.copied().unwrap_or(1))).sum()
     }
 
+    fn is_unelected(&self, index: usize) -> bool {
+        Guess::of(self.request.project.deployment.services[index].engine.options()).is_unelected
+    }
+
     /// Labels the fixed primary among these members, as declared or recognized.
     fn assign_roles(&self, deployment: &mut Deployment, members: &[usize]) -> Result<(), ApiError> {
         let label = |index: usize| deployment.services[index].engine.options().fixed_primary();
@@ -183,6 +187,12 @@ impl Resolver<'_> {
                 fixed.name
             ));
         }
+        if members.iter().any(|index| self.is_unelected(*index)) {
+            self.warnings.push(format!(
+                "nothing seems to elect a primary among the instances of {all}, so writes stop without its node: make it a \
+                 service of its own with 'fixed-primary: true', or set 'fixed-primary: false' if they do elect"
+            ));
+        }
         let is_checked = drafts.filter_map(|it| it.engine.container()).all(|it| it.check.is_some());
         let advice = if is_checked {
             ""
@@ -234,8 +244,9 @@ impl Resolver<'_> {
         } else if before == Some(true) && policy.snapshot_every_ms != Some(NEVER_MS) {
             policy.failover.get_or_insert(Failover::Auto);
         }
-        // A fixed primary has the snapshots and replicas of a single container.
-        let has_rare_snapshots = is_member && !is_fixed;
+        // A fixed primary has the snapshots and replicas of a single container, and so has a new member that may be one.
+        let may_be_fixed = is_fixed || (before != Some(true) && self.is_unelected(index));
+        let has_rare_snapshots = is_member && !may_be_fixed;
         if has_rare_snapshots && before.is_none() {
             policy.remote_replicas.get_or_insert(0);
         }

@@ -133,6 +133,14 @@ impl Resolver<'_> {
 }
 
 fn advice(deployment: &Deployment, members: &[usize], doubt: Doubt, name: &str) -> String {
+    if doubt == Doubt::Unelected {
+        return format!(
+            "the instances of {} seem to replicate one another, but are not made members: {doubt}. The primary fails \
+             over to a snapshot, which its replicas may be ahead of. Make it a service of its own with \
+             'x-flocker: {{member-of: {name}, fixed-primary: true}}', or accept that with {OPT_OUT}",
+            listed(deployment, members)
+        );
+    }
     let volumes: BTreeSet<_> =
         members.iter().filter_map(|index| deployment.services[*index].volume.as_ref()).collect();
     let volume = if volumes.len() < members.len() { "a volume of its own and " } else { "" };

@@ -5,7 +5,7 @@ use flocker_gossip::map::Edit;
 use super::*;
 use crate::agent::operations::services::ensure_stopped;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
-use crate::api::{Operations as _, ProblemKind};
+use crate::api::{Operations as _, ProblemKind, VolumeState};
 use crate::manifest::policy::FIXED_PRIMARY;
 
 const FILE: &str = "
@@ -68,6 +68,10 @@ async fn the_advised_recovery_has_the_writes_of_the_replica_also_after_the_old_n
         advice(node, ProblemKind::NoMaster).await,
         "flocker service replace /a --from-replica"
     );
+    let volumes = node.api.status_report().await.unwrap().status.volumes;
+    let lost = volumes.iter().find(|volume| volume.name == name("a")).unwrap();
+    assert_eq!(lost.state, VolumeState::NeedsDecision);
+    assert!(lost.why_not.as_ref().unwrap().starts_with("a is a fixed primary"));
     eventually("the replica's data is kept", async || keeps_new_write(node, "primary-lost-")).await;
     replace_from_replica(node, "a").await.unwrap();
     cluster.heal().await;
@@ -149,4 +153,19 @@ async fn a_pair_of_release_0_3_gets_frequent_snapshots_without_a_restart() {
     assert_eq!(cluster.running("a").await.1.pid, before.pid);
     let report = node.api.status_report().await.unwrap();
     assert_eq!(report.member_volumes, Some(vec![node.volume("b").id]));
+}
+
+#[tokio::test]
+async fn status_promises_no_takeover_in_a_set_that_elects_nothing() {
+    for (key, elects) in [("", false), ("fixed-primary: false", true)] {
+        let file = format!(
+            "services: {{db: {{image: redis, command: [serve, --replicaof, db-1], expose: [1], volumes: ['data:/data'], \
+             x-flocker: {{instances: 2, member-of: db, {key}}}}}}}\nvolumes: {{data: }}"
+        );
+        let cluster = TestCluster::with_containers(2).await;
+        cluster.up(&file).await;
+        let report = cluster.nodes[0].api.status_report().await.unwrap();
+        let volume = &report.status.volumes[0];
+        assert_eq!([report.is_redundant(volume), volume.is_redundant()], [elects; 2]);
+    }
 }

@@ -81,3 +81,33 @@ volumes: {certs: {}}";
     assert_eq!(world.service("ui").options().depends_on[0].service, name("setup"));
     assert!(world.deploy(&request).expect("deploys").1.services.is_empty());
 }
+
+#[test]
+fn a_set_that_elects_nothing_is_a_member_only_by_a_key() {
+    let file = "
+services:
+  redis:
+    image: redis
+    command: --replicaof primary 6379
+    expose: [6379]
+    links: ['redis-1:primary']
+    volumes: ['data:/data']
+    x-flocker: {instances: 3, KEY}
+volumes: {data: }";
+    for (key, expected, is_warned, has_rare_snapshots) in [
+        ("", 0, true, false),
+        ("member-of: false", 0, false, false),
+        ("member-of: db", 3, true, false),
+        ("fixed-primary: false", 3, false, true),
+        ("primary: {name: main, test: x}", 3, false, true),
+    ] {
+        let mut world = World::default();
+        let (resolved, plan) = world.deploy(&load("shop", &file.replace("KEY", key))).expect(key);
+        assert_eq!(members(&world), expected, "{key}");
+        assert_eq!(warns(&resolved, "nothing seems to elect"), is_warned, "{key}");
+        let interval = plan.volumes[0].policy.snapshot_interval;
+        assert_eq!(interval.as_secs() > 60, has_rare_snapshots, "{key}");
+        world.deploy(&load("shop", &file.replace("KEY", ""))).expect(key);
+        assert_eq!(members(&world), expected, "{key}");
+    }
+}
