@@ -26,6 +26,7 @@ const OUTSIDE: [u8; 4] = [10, 77, 0, 254];
 
 /// Nothing declares port 8002. The nodes' ports 8002 and 54 must not get what is sent to the server's.
 const MARKET: &str = "
+x-flocker: {placement: spread}
 services:
   server:
     image: busybox:debian
@@ -64,6 +65,7 @@ networks: {edge: {name: edge}, inner: {internal: true}}
 
 /// One stranger is always the server's neighbour.
 const OTHER: &str = "
+x-flocker: {placement: spread}
 services:
   stranger:
     image: busybox:debian

@@ -74,7 +74,8 @@ impl<'a> Ground<'a> {
 
     /// Deploys services and waits until these run.
     async fn deploy(&self, manifest: &str, services: &[&str]) -> Result<()> {
-        self.fleet.mesh.deploy_text(0, manifest).await?;
+        let manifest = format!("x-flocker: {{placement: spread}}\n{manifest}");
+        self.fleet.mesh.deploy_text(0, &manifest).await?;
         let run = |s: &Status| {
             let runs = |name: &&str| {
                 let found = s.services.iter().find(|it| it.name.as_str() == *name);

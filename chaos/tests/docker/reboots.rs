@@ -34,7 +34,11 @@ fn manifest() -> String {
         )
     };
     let volume = |port| format!("  s{port}: {{x-flocker: {{replicas: 1, remote-replicas: 0}}}}\n");
-    format!("services:\n{}volumes:\n{}", PORTS.map(service).concat(), PORTS.map(volume).concat())
+    format!(
+        "x-flocker: {{placement: spread}}\nservices:\n{}volumes:\n{}",
+        PORTS.map(service).concat(),
+        PORTS.map(volume).concat()
+    )
 }
 
 /// The node of each service that runs.

@@ -26,6 +26,7 @@ const TURNS: usize = 120;
 const NGINX: usize = 4;
 
 const MANIFEST: &str = "
+x-flocker: {placement: spread}
 services:
   web:
     image: postgres:debian

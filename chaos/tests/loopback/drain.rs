@@ -58,7 +58,8 @@ async fn run(mesh: &mut Mesh) -> Result<()> {
 
 fn file(mesh: &Mesh) -> String {
     let binary = mesh.binary().display().to_string();
-    let (mut services, mut volumes) = ("services:\n".to_owned(), "volumes:\n".to_owned());
+    let mut services = "x-flocker: {placement: spread}\nservices:\n".to_owned();
+    let mut volumes = "volumes:\n".to_owned();
     for name in SERVICES {
         let own = format!("x-flocker: {{health: /healthz, routes: ['http://{name}.chaos']}}");
         let mut kind = "deploy: {replicas: 3}".to_owned();

@@ -8,6 +8,7 @@ x-app: &app
   depends_on:
     migrate: {condition: service_completed_successfully}
     redis: {condition: service_healthy}
+x-flocker: {placement: spread}
 services:
   web:
     <<: *app

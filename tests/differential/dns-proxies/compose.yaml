@@ -1,3 +1,4 @@
+x-flocker: {placement: spread}
 services:
   nginx:
     image: nginx:debian

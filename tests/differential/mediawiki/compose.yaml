@@ -1,3 +1,4 @@
+x-flocker: {placement: spread}
 services:
   web:
     image: nginx:debian

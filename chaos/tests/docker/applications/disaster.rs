@@ -23,6 +23,7 @@ async fn disaster(fleet: &mut Fleet) -> Result<()> {
     fleet.load(&["busybox"])?;
     let blog = Project::copy_of(fleet, &wordpress_source()).await?;
     let ledger = Project::copy_of(fleet, &fixture("ledger")).await?.on(1);
+    blog.write("compose.override.yaml", "x-flocker: {placement: spread}\n")?;
     blog.deploy().await?;
     ledger.deploy().await?;
     let books = ledger.exec("ledger", &format!("{FILL}; {DESCRIBE}")).await?;
