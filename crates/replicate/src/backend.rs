@@ -223,6 +223,36 @@ pub trait Backend: Send + Sync + Debug {
     /// [`BackendError::NoVolume`], or what the disk said.
     fn live(&self, volume: VolumeId) -> Result<Option<PathBuf>>;
 
+    /// Moves one directory of a writable volume, a database's log, to the node's own file system, and mounts it at its
+    /// place in the live folder. Snapshots still contain it. Nothing may be writing to it.
+    /// Returns `false` if the directory is missing or empty. One that is split already stays so, unless its disk is full.
+    ///
+    /// [`Backend::demote`], [`Backend::rollback`] and a change of storage end the split.
+    ///
+    /// # Errors
+    /// [`BackendError::Unsupported`], [`BackendError::Full`], or what the disk said. The volume is safe to use whenever
+    /// [`Backend::live`] succeeds.
+    fn split_log(&self, volume: VolumeId, _directory: &Path) -> Result<bool> {
+        let what = "a log directory needs a btrfs pool".to_owned();
+        Err(BackendError::Unsupported { volume, what })
+    }
+
+    /// Undoes [`Backend::split_log`], if the volume is split. Nothing may be writing to the directory.
+    ///
+    /// # Errors
+    /// If the log is missing or in use, or what the disk said. The volume keeps its data.
+    fn join_log(&self, _volume: VolumeId) -> Result<()> {
+        Ok(())
+    }
+
+    /// The directory that is split off, relative to the live folder.
+    ///
+    /// # Errors
+    /// [`BackendError::NoVolume`], or what the disk said.
+    fn log_directory(&self, _volume: VolumeId) -> Result<Option<PathBuf>> {
+        Ok(None)
+    }
+
     /// Makes the volume standing again. What its live folder holds beyond its last snapshot is
     /// first kept as a branch. Nothing may write to it any more.
     ///

@@ -40,6 +40,7 @@ pub mod fuzzing;
 mod incoming;
 mod ioctl;
 mod local_changes;
+mod log;
 mod nested;
 mod outgoing;
 mod pool;
@@ -64,6 +65,8 @@ use volume::Volume;
 #[derive(Debug)]
 pub struct BtrfsBackend {
     folder: PathBuf,
+    /// Where the logs of split volumes are kept.
+    logs: PathBuf,
     /// The folder itself, held: it tells whether the path still leads there.
     held: File,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
@@ -80,6 +83,17 @@ impl BtrfsBackend {
     /// another process uses the folder.
     pub fn open(folder: impl Into<PathBuf>) -> Result<Self> {
         let folder = folder.into();
+        Self::open_with_logs(&folder, folder.join("logs"))
+    }
+
+    /// As [`Self::open`], with a directory on another file system for [`Backend::split_log`]. It is created when needed.
+    /// It holds data that is nowhere else, so give the same one each time.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with_logs(folder: impl Into<PathBuf>, logs: impl Into<PathBuf>) -> Result<Self> {
+        let folder = folder.into();
+        let logs = logs.into();
         fs::create_dir_all(&folder).map_err(|e| BackendError::io("create", &folder, e))?;
         let held = File::open(&folder).map_err(|e| BackendError::io("open", &folder, e))?;
         ioctl::info(&held)
@@ -91,12 +105,13 @@ impl BtrfsBackend {
             let path = entry.map_err(|e| BackendError::io("list", &volumes, e))?.path();
             let extension = path.extension().and_then(|extension| extension.to_str());
             if matches!(extension, Some("new" | "gone")) {
+                log::destroy(&path, &logs)?;
                 volume::remove(&path)?;
             }
         }
         // What a process before this one wrote last shows in the subvolumes' generations from now on.
         subvolume::flush(&folder)?;
-        Ok(Self { folder, held, volumes: Mutex::new(HashMap::new()), _lock: lock })
+        Ok(Self { folder, logs, held, volumes: Mutex::new(HashMap::new()), _lock: lock })
     }
 
     fn path(&self, volume: VolumeId) -> PathBuf {
@@ -121,7 +136,7 @@ impl BtrfsBackend {
             // Someone moved it away: it may come anew.
             opened.remove(&id);
         }
-        let volume = Arc::new(Volume::open(self.path(id), id)?);
+        let volume = Arc::new(Volume::open(self.path(id), self.logs.clone(), id)?);
         opened.insert(id, volume.clone());
         Ok(volume)
     }
@@ -245,6 +260,22 @@ impl Backend for BtrfsBackend {
         self.volume(volume)?.live()
     }
 
+    fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {
+        self.volume(volume)?.split_log(directory)
+    }
+
+    fn join_log(&self, volume: VolumeId) -> Result<()> {
+        let volume = self.volume(volume)?;
+        if volume.record().log.is_none() {
+            return Ok(());
+        }
+        volume.join_log(&mut volume.work())
+    }
+
+    fn log_directory(&self, volume: VolumeId) -> Result<Option<PathBuf>> {
+        self.volume(volume)?.log_directory()
+    }
+
     fn demote(&self, volume: VolumeId, keep: &Keep) -> Result<Option<BranchInfo>> {
         self.volume(volume)?.demote(keep)
     }
@@ -328,7 +359,7 @@ impl Backend for BtrfsBackend {
         }
         let mut opened = self.opened()?;
         opened.remove(&id);
-        Volume::destroy(&self.path(id))
+        Volume::destroy(&self.path(id), &self.logs)
     }
 
     fn usage(&self, volume: VolumeId) -> Result<Usage> {
@@ -362,10 +393,11 @@ impl Backend for BtrfsBackend {
 
     fn trouble(&self) -> Result<Option<String>> {
         let mut left = Vec::new();
-        for volume in self.volumes()? {
-            left.extend(nested::left(&self.path(volume))?);
+        let volumes = self.volumes()?;
+        for volume in &volumes {
+            left.extend(nested::left(&self.path(*volume))?);
         }
-        Ok(nested::complaint(&left))
+        Ok(nested::complaint(&left).or_else(|| self.orphaned_logs(&volumes)))
     }
 }
 

@@ -57,6 +57,11 @@ fn newest(backend: &dyn Backend, volume: VolumeId) -> Result<Option<SnapshotInfo
     }
 }
 
+/// [`Backend::live`] fails if the volume's log is missing.
+fn is_writable(backend: &dyn Backend, volume: VolumeId) -> Result<bool> {
+    Ok(backend.log_directory(volume)?.is_some() || backend.live(volume)?.is_some())
+}
+
 fn mark_plain(header: StreamHeader) -> StreamHeader {
     StreamHeader { detail: [PLAIN_STREAM, &header.detail].concat(), ..header }
 }
@@ -298,8 +303,8 @@ impl Backend for DualBackend {
         self.exclusively(volume, |Copies { current, previous, .. }| {
             // A former master may have unreplicated writes on the storage that its successor has left.
             if let Some(previous) = previous
-                && previous.live(volume)?.is_some()
-                && current.live(volume)?.is_none()
+                && is_writable(previous, volume)?
+                && !is_writable(current, volume)?
             {
                 let newest = newest(current, volume)?.map(|it| it.head).unwrap_or_default();
                 return Err(BackendError::Superseded { volume, newest });
@@ -312,11 +317,23 @@ impl Backend for DualBackend {
         self.current(volume)?.live(volume)
     }
 
+    fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {
+        self.exclusively(volume, |copies| copies.current.split_log(volume, directory))
+    }
+
+    fn join_log(&self, volume: VolumeId) -> Result<()> {
+        self.current(volume)?.join_log(volume)
+    }
+
+    fn log_directory(&self, volume: VolumeId) -> Result<Option<PathBuf>> {
+        self.current(volume)?.log_directory(volume)
+    }
+
     fn demote(&self, volume: VolumeId, keep: &Keep) -> Result<Option<BranchInfo>> {
         self.exclusively(volume, |Copies { current, previous, .. }| {
             let Some(previous) = previous else { return current.demote(volume, keep) };
             let other = conversion::derived(keep, 0);
-            if current.live(volume)?.is_none() {
+            if !is_writable(current, volume)? {
                 return previous.demote(volume, &other);
             }
             conversion::abandon(volume, previous, &other)?;

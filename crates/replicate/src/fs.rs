@@ -9,11 +9,14 @@ cfg_if::cfg_if! {
         pub(crate) mod failpoint;
         pub(crate) mod flags;
         pub(crate) mod lock;
+        pub(crate) mod mirror;
         pub(crate) mod page_cache;
         pub(crate) mod reflink;
         pub(crate) mod reserve;
+        pub(crate) mod scan;
         pub(crate) mod sparse;
         pub(crate) mod writeback;
+        pub(crate) mod writers;
     }
 }
 pub(crate) mod xattr;

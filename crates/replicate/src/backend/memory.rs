@@ -335,10 +335,23 @@ impl Backend for MemoryBackend {
         self.with(volume, |memory| Ok(memory.writable.then(|| self.folder(volume))))
     }
 
+    fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {
+        self.with(volume, |memory| Ok(self.note_split(volume, memory, directory)))
+    }
+
+    fn join_log(&self, volume: VolumeId) -> Result<()> {
+        self.with(volume, |memory| Ok(memory.log.take())).map(drop)
+    }
+
+    fn log_directory(&self, volume: VolumeId) -> Result<Option<PathBuf>> {
+        self.with(volume, |memory| Ok(memory.log.clone()))
+    }
+
     fn demote(&self, volume: VolumeId, keep: &Keep) -> Result<Option<BranchInfo>> {
         self.with(volume, |memory| {
             let kept = self.keep_tail(volume, memory, keep)?;
             memory.writable = false;
+            memory.log = None;
             self.bring(volume, memory)?;
             Ok(kept)
         })
@@ -384,6 +397,7 @@ impl Backend for MemoryBackend {
             };
             memory.set_aside(&keep.name, parent, keep.now, vec![kept]);
             let info = info(volume, head, guid, parent, keep.now, &tree);
+            memory.log = None;
             write_tree(&self.folder(volume), &tree)?;
             memory.push(Kept { info: info.clone(), tree });
             memory.base = Some(guid);

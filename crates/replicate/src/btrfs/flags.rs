@@ -49,12 +49,18 @@ pub(super) struct Flags<'a> {
     base: Option<&'a File>,
     /// A stream creates files in the top directory, whose flag they inherit.
     inherits_no_cow: bool,
+    /// The last transaction whose changes are certainly in the base.
+    unchanged_until: u64,
 }
 
 impl<'a> Flags<'a> {
-    pub(super) fn new(snapshot: &'a File, base: Option<&'a File>) -> io::Result<Self> {
+    pub(super) fn new(
+        snapshot: &'a File,
+        base: Option<&'a File>,
+        unchanged_until: u64,
+    ) -> io::Result<Self> {
         let inherited = base.map(|base| flags_of(base, FIRST)).transpose()?.unwrap_or(0);
-        Ok(Self { snapshot, base, inherits_no_cow: inherited & NO_COW != 0 })
+        Ok(Self { snapshot, base, inherits_no_cow: inherited & NO_COW != 0, unchanged_until })
     }
 
     /// The command that must follow the creation of this inode, if any.
@@ -65,7 +71,7 @@ impl<'a> Flags<'a> {
 
     /// Emits the commands that precede the end of the stream.
     pub(super) fn before_end(&self, emit: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-        let since = self.unchanged_until()?;
+        let since = self.unchanged_until;
         let (first, last) = ((FIRST, 0, 0), (BEYOND - 1, u8::MAX.into(), u64::MAX));
         let mut next = Some(first);
         while let Some(from) = next {
@@ -79,14 +85,6 @@ impl<'a> Flags<'a> {
             }
         }
         Ok(())
-    }
-
-    /// The last transaction whose changes are certainly in the base.
-    fn unchanged_until(&self) -> io::Result<u64> {
-        let Some(base) = self.base else { return Ok(0) };
-        let (base, snapshot) = (ioctl::info(base)?, ioctl::info(self.snapshot)?);
-        // After a rollback, inodes can differ from the base and yet be older.
-        Ok(if base.parent == snapshot.parent { base.made_in } else { 0 })
     }
 
     fn emit_changed(
@@ -139,7 +137,7 @@ fn name_of(subvolume: &File, inode: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
 }
 
 /// A path of an inode. There is none if it was deleted while open, or if the path is too long.
-fn path_of(subvolume: &File, mut inode: u64) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn path_of(subvolume: &File, mut inode: u64) -> io::Result<Option<Vec<u8>>> {
     let mut path = Vec::new();
     while inode != FIRST {
         let Some((parent, name)) = name_of(subvolume, inode)? else { return Ok(None) };

@@ -48,7 +48,16 @@ impl Volume {
         let base = header.base.map(|guid| self.snapshot_path(&guid));
         let base_id = base.as_deref().map(subvolume::info).transpose()?.map(|info| info.id);
         let base = base.map(File::open).transpose().map_err(open)?;
-        let flags = Flags::new(&snapshot, base.as_ref()).map_err(open)?;
+        let origin = self.origin(&header.snapshot.guid, &snapshot).map_err(open)?;
+        let base_origin =
+            header.base.zip(base.as_ref()).map(|(guid, base)| self.origin(&guid, base));
+        // After a rollback, inodes can differ from the base and yet be older.
+        let unchanged_until = base_origin
+            .transpose()
+            .map_err(open)?
+            .filter(|base| base.parent == origin.parent)
+            .map_or(0, |base| base.made_in);
+        let flags = Flags::new(&snapshot, base.as_ref(), unchanged_until).map_err(open)?;
         let snapshot = &snapshot;
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|e| open(e.into()))?;
         if let Err(error) = fcntl_setpipe_size(&writer, PIPE) {

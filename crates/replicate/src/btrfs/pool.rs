@@ -156,7 +156,7 @@ impl Pool {
         })
     }
 
-    /// Unmounts it. What was written is safe before this too.
+    /// Unmounts it, and the logs that are mounted in it. What was written is safe before this too.
     ///
     /// # Errors
     /// [`PoolError::Refused`] while anything uses it.
@@ -165,7 +165,7 @@ impl Pool {
         let pause = rustix::thread::Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
         let unmount = || {
             run("umount", "mount", "unmount", &self.folder, &|command| {
-                command.arg("--").arg(&self.folder)
+                command.args(["--recursive", "--"]).arg(&self.folder)
             })
         };
         // A program that this process was just starting shares its files for the moment until it runs.

@@ -29,6 +29,8 @@ use crate::model::{Ancestor, BranchInfo, Guid, SnapshotInfo, StreamHeader, short
 use crate::retention::Retention;
 
 const VERSION: u8 = 1;
+/// A record that is followed by a [`Split`]. Older releases refuse it: they would replicate the volume without its log.
+const SPLIT_VERSION: u8 = 2;
 /// Largest record, in bytes: far above any volume's.
 const LIMIT: usize = 64 * 1024 * 1024;
 /// Entries of the journal after which the record is written anew.
@@ -48,6 +50,19 @@ pub(super) enum Live {
     Replacing { by: Guid },
 }
 
+/// A log directory that has a copy outside the pool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Split {
+    /// The name of the outside copy. Each split has its own.
+    pub(super) id: String,
+    /// The directory's parent, name and inode in the live subvolume.
+    pub(super) parent_inode: u64,
+    pub(super) name: Vec<u8>,
+    pub(super) inode: u64,
+    /// Whether the outside copy is the current one. If not, a split or a join is unfinished.
+    pub(super) is_outside: bool,
+}
+
 /// The whole record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -63,6 +78,8 @@ pub(super) struct Record {
     /// Snapshots that pruning must leave, by the replica that needs them.
     pinned: BTreeMap<StoreId, Vec<Guid>>,
     pub(super) limit_bytes: Option<u64>,
+    #[serde(skip)]
+    pub(super) log: Option<Split>,
 }
 
 /// A snapshot that went on from the newest one.
@@ -86,6 +103,7 @@ impl Record {
             live: Live::Standing,
             pinned: BTreeMap::new(),
             limit_bytes: None,
+            log: None,
         }
     }
 
@@ -93,9 +111,17 @@ impl Record {
     pub(super) fn load(folder: &Path) -> Result<Option<Self>> {
         let path = folder.join("state");
         let damaged = |path: PathBuf, reason: String| BackendError::Damaged { path, reason };
-        let Some((_, bytes)) = durable::read(&path, VERSION, LIMIT)? else { return Ok(None) };
-        let mut record: Self = postcard::from_bytes(&bytes)
-            .map_err(|error| damaged(path, format!("it cannot be decoded: {error}")))?;
+        let Some((version, bytes)) = durable::read(&path, SPLIT_VERSION, LIMIT)? else {
+            return Ok(None);
+        };
+        let decoded = if version == SPLIT_VERSION {
+            postcard::from_bytes::<(Self, Split)>(&bytes)
+                .map(|(record, split)| Self { log: Some(split), ..record })
+        } else {
+            postcard::from_bytes::<Self>(&bytes)
+        };
+        let mut record =
+            decoded.map_err(|error| damaged(path, format!("it cannot be decoded: {error}")))?;
         loop {
             let path = entry_path(folder, record.next);
             let target = match fs::read_link(&path) {
@@ -113,14 +139,18 @@ impl Record {
     /// Replaces the record in the volume's folder, durably.
     pub(super) fn save(&self, folder: &Path) -> Result<()> {
         let path = folder.join("state");
-        let bytes = postcard::to_stdvec(self).map_err(|error| BackendError::Damaged {
+        let (version, encoded) = match &self.log {
+            Some(split) => (SPLIT_VERSION, postcard::to_stdvec(&(self, split))),
+            None => (VERSION, postcard::to_stdvec(self)),
+        };
+        let bytes = encoded.map_err(|error| BackendError::Damaged {
             path: path.clone(),
             reason: format!("it cannot be encoded: {error}"),
         })?;
         // What failed may have left an entry that would follow this record.
         forget(folder, self.next)?;
         failpoint::point("write the record").map_err(|e| BackendError::io("write", &path, e))?;
-        durable::write(&path, VERSION, &bytes)?;
+        durable::write(&path, version, &bytes)?;
         // It counts from here on. An entry that stays is passed over, and removed another time.
         if let Err(error) = self.clear_journal(folder) {
             tracing::warn!(volume = %self.volume, %error, "cannot remove old journal entries");
@@ -175,6 +205,16 @@ impl Record {
     /// Whether the journal has grown so long that the record should be saved.
     pub(super) const fn is_long(&self) -> bool {
         self.next.is_multiple_of(JOURNAL_MAX)
+    }
+
+    /// The log, if its current copy is outside the pool.
+    pub(super) fn split(&self) -> Option<&Split> {
+        self.log.as_ref().filter(|log| log.is_outside)
+    }
+
+    /// The log, if its outside copy is to be removed.
+    pub(super) fn joining(&self) -> Option<&Split> {
+        self.log.as_ref().filter(|log| !log.is_outside)
     }
 
     pub(super) fn newest(&self) -> Option<&SnapshotInfo> {

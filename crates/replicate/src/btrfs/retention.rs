@@ -78,7 +78,7 @@ impl Volume {
     /// Why the volume must not be destroyed, if it must not.
     pub(super) fn unique(&self, mode: &Destroy) -> Result<Option<String>> {
         let Destroy::OnlyIfHeldElsewhere(elsewhere) = mode else { return Ok(None) };
-        let _work = self.work();
+        let mut work = self.work();
         let record = self.record();
         if let Some(branch) = record.branches.first() {
             return Ok(Some(format!("its branch '{}'", branch.name)));
@@ -90,7 +90,7 @@ impl Volume {
             return Ok(Some(format!("subvolumes that its service created in {}", left.display())));
         }
         if let Live::Writable { base } = record.live {
-            if self.was_written_since(base.as_ref())? {
+            if self.was_written_since(&mut work, base.as_ref())? {
                 return Ok(Some("data written since its latest snapshot".to_owned()));
             }
             if subvolume::has_inner(&self.path("live"))? {
@@ -101,7 +101,10 @@ impl Volume {
     }
 
     /// Whether the live folder holds anything beyond this snapshot, or anything at all.
-    pub(super) fn was_written_since(&self, base: Option<&Guid>) -> Result<bool> {
+    pub(super) fn was_written_since(&self, work: &mut Work, base: Option<&Guid>) -> Result<bool> {
+        if !self.catch_up_log(work)? {
+            return Ok(true);
+        }
         let live = self.path("live");
         match base {
             Some(base) => {

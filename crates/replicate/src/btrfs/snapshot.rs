@@ -6,7 +6,7 @@
 //! it says nothing new.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use std::{io, thread};
@@ -36,6 +36,7 @@ impl Volume {
         after: Option<Head>,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
+        self.finish_join(&mut work)?;
         let record = self.writable()?;
         let newest = record.newest().cloned();
         if let Some(newest) = newest.as_ref().filter(|newest| newest.head.epoch > epoch) {
@@ -53,7 +54,7 @@ impl Volume {
         };
         let entry = Entry { snapshot: info.clone(), local: true, skipped: Vec::new() };
         record.announce(self.folder(), &entry)?;
-        let path = match self.keep_live(&guid, quiesce) {
+        let path = match self.keep_live(&mut work, &guid, quiesce) {
             Ok(path) => path,
             Err(error) => {
                 record.withdraw(self.folder())?;
@@ -64,13 +65,19 @@ impl Volume {
         // the newer.
         if let Some(newest) =
             newest.as_ref().filter(|newest| newest.head.epoch == epoch && after.is_none())
-            && !self.differs(&mut work, &newest.guid, &guid)?
+            && !self.differs(&mut work, &newest.guid, &path)?
         {
             record.withdraw(self.folder())?;
             subvolume::destroy(&path)?;
             return Ok(None);
         }
         let taken_in = subvolume::info(&path)?.made_in;
+        if let Some(split) = record.split()
+            && let Err(error) = self.complete(split, &path, &guid)
+        {
+            record.withdraw(self.folder())?;
+            return Err(error);
+        }
         (info.files, info.bytes) = self.count(newest.as_ref(), &info)?;
         let mut record = Record::clone(&record);
         record.add(Entry { snapshot: info.clone(), ..entry });
@@ -84,7 +91,11 @@ impl Volume {
         Ok(Some(info))
     }
 
-    fn keep_live(&self, guid: &Guid, quiesce: &dyn Quiesce) -> Result<PathBuf> {
+    /// The snapshot of a split volume is only staged.
+    fn keep_live(&self, work: &mut Work, guid: &Guid, quiesce: &dyn Quiesce) -> Result<PathBuf> {
+        if let Some(split) = self.record().split() {
+            return self.stage(work, split, quiesce);
+        }
         let live = self.path("live");
         if !quiesce.needs_one_instant() && !quiesce.is_coordinated() {
             return self.keep_as(&live, guid);
@@ -103,7 +114,10 @@ impl Volume {
     /// no other volume anything.
     pub(super) fn may_have_changed(&self) -> bool {
         // Whoever works on it knows better.
-        let Some(work) = self.try_work() else { return true };
+        let Some(mut work) = self.try_work() else { return true };
+        if self.log_may_have_changed(&mut work) {
+            return true;
+        }
         let live = self.path("live");
         let newer = |live: ioctl::Info| live.generation.max(live.touched_in) > work.calm;
         work.calm == 0
@@ -112,14 +126,13 @@ impl Volume {
     }
 
     /// Whether a fresh snapshot of the live folder holds anything else than its base.
-    fn differs(&self, work: &mut Work, base: &Guid, fresh: &Guid) -> Result<bool> {
+    fn differs(&self, work: &mut Work, base: &Guid, fresh: &Path) -> Result<bool> {
         let live = self.path("live");
         let since = if work.calm > 0 { work.calm } else { self.equal_in(&live, base)? };
-        let fresh = self.snapshot_path(fresh);
-        if since == 0 || subvolume::changed(&fresh, since)? {
+        if since == 0 || subvolume::changed(fresh, since)? {
             return Ok(true);
         }
-        work.calm = subvolume::info(&fresh)?.made_in;
+        work.calm = subvolume::info(fresh)?.made_in;
         Ok(false)
     }
 
@@ -136,13 +149,14 @@ impl Volume {
 
     /// Keeps what a writable live folder holds beyond its base as a branch.
     pub(super) fn branch(&self, work: &mut Work, keep: &Keep) -> Result<Option<BranchInfo>> {
+        self.finish_join(work)?;
         let record = self.record();
         let Live::Writable { base } = record.live else { return Ok(None) };
         let base = base.map(|guid| record.anywhere(&guid).cloned()).transpose()?;
-        if !self.was_written_since(base.as_ref().map(|info| &info.guid))? {
+        if !self.was_written_since(work, base.as_ref().map(|info| &info.guid))? {
             return Ok(None);
         }
-        let (files, bytes) = subvolume::count(&self.keep_as(&self.path("live"), &keep.guid)?)?;
+        let (files, bytes) = subvolume::count(&self.keep_stopped(work, &keep.guid)?)?;
         let tail = self.tail(keep, base.as_ref(), files, bytes);
         let mut record = Record::clone(&record);
         record.live = Live::Writable { base: Some(keep.guid) };
@@ -191,8 +205,12 @@ impl Volume {
             // What the folder held before a roll-back that failed is a branch already.
             Live::Replacing { .. } => false,
         };
+        // A split subvolume has a placeholder, so it equals no snapshot.
+        let at_newest = at_newest && record.log.is_none();
+        self.release_log(&mut record)?;
         record.live = Live::Standing;
         self.commit(&mut work, record)?;
+        self.finish_join(&mut work)?;
         let (live, receiving) = (self.path("live"), self.path("receiving"));
         if at_newest && !subvolume::exists(&receiving)? && !subvolume::has_inner(&live)? {
             // It is ready for the next stream as it is. A replica takes whatever its master has.
@@ -208,10 +226,11 @@ impl Volume {
 
     pub(super) fn rollback(&self, to: Guid, guid: Guid, keep: &Keep) -> Result<SnapshotInfo> {
         let mut work = self.work();
+        self.finish_join(&mut work)?;
         let mut record = Record::clone(&*self.writable()?);
         let target = record.anywhere(&to)?.clone();
         let newest = record.newest().cloned();
-        let before = self.keep_as(&self.path("live"), &keep.guid)?;
+        let before = self.keep_stopped(&mut work, &keep.guid)?;
         self.keep_as(&self.snapshot_path(&to), &guid)?;
         let (files, bytes) = subvolume::count(&before)?;
         let parent = newest.as_ref().map(|info| info.guid);
@@ -225,6 +244,7 @@ impl Volume {
         let tail = self.tail(keep, newest.as_ref(), files, bytes);
         record.set_aside(&keep.name, parent, keep.now, vec![tail]);
         record.push(info.clone());
+        self.release_log(&mut record)?;
         record.live = Live::Replacing { by: guid };
         self.commit(&mut work, record)?;
         tracing::info!(volume = %self.id, to = %info.head, "rolled back");
@@ -234,28 +254,39 @@ impl Volume {
 }
 
 /// Runs `take`, and keeps the writers frozen until it has added a snapshot to the directory or has returned.
-///
-/// A commit fixes the snapshot's content, adds its entry, and only then waits for the disk, which takes most of its
-/// time (Linux, `create_pending_snapshot`). The directory is locked throughout, but its size shows the entry. The
-/// caller holds the work lock, so nothing else adds one.
 fn freeze_until_created<T>(
     quiesce: &dyn Quiesce,
     directory: &File,
     take: impl FnOnce() -> T,
 ) -> io::Result<T> {
-    let size = directory.metadata()?.len();
     let frozen = Frozen::new(quiesce);
+    once_created(directory, take, || drop(frozen)).map(|(taken, ())| taken)
+}
+
+/// Runs `take`, and runs `then` as soon as that has added a snapshot to the directory or has returned.
+///
+/// A commit fixes the snapshot's content, adds its entry, and only then waits for the disk, which takes most of its
+/// time (Linux, `create_pending_snapshot`). The directory is locked throughout, but its size shows the entry. The
+/// caller holds the work lock, so nothing else adds one.
+pub(super) fn once_created<T, U: Send>(
+    directory: &File,
+    take: impl FnOnce() -> T,
+    then: impl FnOnce() -> U + Send,
+) -> io::Result<(T, U)> {
+    let size = directory.metadata()?.len();
     thread::scope(|scope| {
-        let (_running, finished) = sync_channel::<()>(0);
-        thread::Builder::new().spawn_scoped(scope, move || {
+        let (running, finished) = sync_channel::<()>(0);
+        let watcher = thread::Builder::new().spawn_scoped(scope, move || {
             while finished.recv_timeout(CREATION_POLL) == Err(RecvTimeoutError::Timeout) {
                 if directory.metadata().is_ok_and(|now| now.len() > size) {
                     break;
                 }
             }
-            drop(frozen);
+            then()
         })?;
-        Ok(take())
+        let taken = take();
+        drop(running);
+        Ok((taken, watcher.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))))
     })
 }
 

@@ -88,7 +88,7 @@ impl Volume {
         let mut before: Option<ioctl::Info> = None;
         for info in record.everything() {
             let scanned = read(Some(&self.snapshot_path(&info.guid)), |file| {
-                let info = ioctl::info(file)?;
+                let info = self.origin(&info.guid, file)?;
                 // Older pages are shared with the previous snapshot of the same subvolume.
                 let shared = before.filter(|it| it.parent == info.parent);
                 let shared = shared.filter(|it| it.made_in <= info.made_in);

@@ -19,6 +19,7 @@ use crate::model::{Guid, Keep, SnapshotInfo, StreamHeader};
 mod crashes;
 mod flags;
 mod hostile;
+mod log;
 mod lost;
 mod reservation;
 mod trees;

@@ -6,6 +6,7 @@
 //!   <volume>/snapshots/<guid>   read-only subvolumes
 //!   <volume>/live               what a service sees; there is none while the volume stands
 //!   <volume>/receiving          writable, equal to the newest snapshot: the next stream goes here
+//!   <volume>/staged             between `live` and the newest snapshot of a split volume (log.rs)
 //!   <volume>/kept-*, offer      a part of a long stream, for after a restart (kept.rs)
 //!   <volume>/taking             there while a stream is led into `receiving` (by_hand.rs)
 //!   <volume>/left-*             once live, with subvolumes of a service's own in them (inner.rs)
@@ -14,6 +15,7 @@
 //! The record is replaced only with the work lock held. A subvolume is removed only after the record
 //! does without it.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -24,9 +26,12 @@ use flocker_base::{Head, VolumeId, durable};
 
 use super::incoming::Partial;
 use super::record::{Live, Record};
-use super::{checkpoint, nested, subvolume};
+use super::{checkpoint, ioctl, log, nested, subvolume};
 use crate::error::{BackendError, Result};
+use crate::fs::mirror::Mirror;
 use crate::model::Guid;
+
+pub(super) const STAGED: &str = "staged";
 
 /// One volume, opened.
 #[derive(Debug)]
@@ -37,6 +42,12 @@ pub(super) struct Volume {
     work: Mutex<Work>,
     /// Held while a stream comes in: what came of one that was cut.
     pub(super) incoming: Mutex<Option<Partial>>,
+    /// Where the logs of split volumes are kept.
+    pub(super) logs: PathBuf,
+    /// Held while the log is mounted or unmounted.
+    pub(super) mounting: Mutex<()>,
+    /// The subvolumes in which this process staged snapshots.
+    pub(super) stages: Mutex<HashMap<Guid, ioctl::Info>>,
 }
 
 /// What one operation at a time may touch.
@@ -44,6 +55,8 @@ pub(super) struct Volume {
 pub(super) struct Work {
     /// The generation of the live folder in which it was found to equal its base.
     pub(super) calm: u64,
+    /// What the live subvolume has of a log that is split off.
+    pub(super) mirror: Mirror,
 }
 
 impl Volume {
@@ -70,7 +83,7 @@ impl Volume {
     }
 
     /// Opens the volume in this folder, and ends what a crash interrupted.
-    pub(super) fn open(folder: PathBuf, id: VolumeId) -> Result<Self> {
+    pub(super) fn open(folder: PathBuf, logs: PathBuf, id: VolumeId) -> Result<Self> {
         let damaged = |reason| BackendError::Damaged { path: folder.join("state"), reason };
         let mut record = match Record::load(&folder)? {
             Some(record) if record.volume == id => record,
@@ -90,6 +103,9 @@ impl Volume {
             record: RwLock::new(Arc::new(record)),
             work: Mutex::default(),
             incoming: Mutex::new(None),
+            logs,
+            mounting: Mutex::default(),
+            stages: Mutex::default(),
         };
         volume.tidy()?;
         volume.sift()?;
@@ -104,6 +120,10 @@ impl Volume {
         let mut work = self.work();
         self.remove_strays(&mut work)?;
         subvolume::destroy(&self.path("gone"))?;
+        // A full pool must not keep the volume from being pruned. Whoever needs the log tries again.
+        if let Err(error) = self.recover_log(&mut work) {
+            tracing::warn!(volume = %self.id, %error, "cannot recover the log directory yet");
+        }
         match self.record().live {
             Live::Replacing { .. } => self.replace(&mut work),
             // It was made, or given up, and nobody was told or wrote to it any more.
@@ -227,7 +247,13 @@ impl Volume {
     pub(super) fn equal_in(&self, subvolume: &Path, snapshot: &Guid) -> Result<u64> {
         let (copy, snapshot) =
             (subvolume::info(subvolume)?, subvolume::info(&self.snapshot_path(snapshot))?);
-        Ok(if snapshot.parent == copy.uuid {
+        // A snapshot of a split volume descends from the live subvolume through the staged one.
+        let staged = subvolume::info(&self.path(STAGED))
+            .ok()
+            .filter(|staged| staged.uuid == snapshot.parent && staged.parent == copy.uuid);
+        Ok(if let Some(staged) = staged {
+            staged.made_in
+        } else if snapshot.parent == copy.uuid {
             snapshot.made_in
         } else if copy.parent == snapshot.uuid {
             copy.made_in
@@ -285,10 +311,12 @@ impl Volume {
     /// Makes the volume writable at its newest snapshot.
     pub(super) fn promote(&self) -> Result<PathBuf> {
         let mut work = self.work();
+        self.finish_join(&mut work)?;
         let live = self.path("live");
         let mut record = Record::clone(&self.record());
         if let Live::Writable { .. } = record.live {
-            return self.writable().map(|_at_newest| live);
+            self.writable()?;
+            return self.mount_log().map(|()| live);
         }
         let base = record.newest().map(|info| info.guid);
         self.clear_live()?;
@@ -320,12 +348,20 @@ impl Volume {
         if matches!(self.record().live, Live::Replacing { .. }) {
             self.replace(&mut self.work())?;
         }
-        let standing = matches!(self.record().live, Live::Standing);
-        Ok((!standing).then(|| self.path("live")))
+        if self.record().live == Live::Standing {
+            return Ok(None);
+        }
+        // A snapshot holds the work lock while its freezer calls this, but never during a join.
+        if self.record().joining().is_some() {
+            self.finish_join(&mut self.work())?;
+        }
+        self.mount_log()?;
+        Ok(Some(self.path("live")))
     }
 
     /// Replaces the live folder by the snapshot that the record names.
     pub(super) fn replace(&self, work: &mut Work) -> Result<()> {
+        self.finish_join(work)?;
         let mut record = Record::clone(&self.record());
         let Live::Replacing { by } = record.live else { return Ok(()) };
         let live = self.path("live");
@@ -341,10 +377,11 @@ impl Volume {
     }
 
     /// Removes the volume with all that it holds.
-    pub(super) fn destroy(folder: &Path) -> Result<()> {
+    pub(super) fn destroy(folder: &Path, logs: &Path) -> Result<()> {
         let gone = folder.with_extension("gone");
         fs::rename(folder, &gone).map_err(|e| BackendError::io("remove", folder, e))?;
         durable::sync_parent(folder)?;
+        log::destroy(&gone, logs)?;
         remove(&gone)
     }
 }
@@ -361,7 +398,7 @@ pub(super) fn remove(folder: &Path) -> Result<()> {
             subvolume::destroy(&entry.map_err(io)?.path())?;
         }
     }
-    for name in ["live", "receiving", "gone"].iter().chain(&checkpoint::PLACES) {
+    for name in ["live", "receiving", "gone", STAGED].iter().chain(&checkpoint::PLACES) {
         subvolume::destroy(&folder.join(name))?;
     }
     nested::left(folder)?.iter().try_for_each(|path| subvolume::destroy(path))?;

@@ -10,13 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::{ChunkHash, DATA_MAX};
 use crate::fs::path::{PATH_MAX, check_path, split};
+pub(crate) use crate::fs::scan::FileTime;
 use crate::fs::xattr::{self, Attribute};
 
 /// A file of up to so many extents has them in its entry; a larger one in pages.
 pub(crate) const DIRECT_MAX: usize = 128;
-
-/// Seconds and nanoseconds since the Unix epoch, as the file system keeps them.
-pub(crate) type FileTime = (i64, u32);
 
 /// One file, folder, link, fifo or device of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,6 +23,7 @@ pub(super) fn convert(
     to: &dyn Backend,
     keep: &Keep,
 ) -> Result<()> {
+    from.join_log(volume)?;
     let source = from.live(volume)?.ok_or(BackendError::NotWritable(volume))?;
     from.snapshot(volume, keep.epoch, keep.now, derived(keep, 1).guid, &Still)?;
     let last = newest(from, volume)?.ok_or(BackendError::NotWritable(volume))?;

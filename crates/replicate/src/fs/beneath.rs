@@ -2,7 +2,7 @@
 //! symbolic link, even if entries are swapped concurrently.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,6 +28,11 @@ impl Root {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let fd = openat(CWD, path, FOLDER, Mode::empty())?;
         Ok(Self { fd, path: path.to_owned() })
+    }
+
+    /// Uses an open directory. Its path is for messages.
+    pub(crate) const fn new(fd: OwnedFd, path: PathBuf) -> Self {
+        Self { fd, path }
     }
 
     /// A path below, for messages alone.
@@ -70,6 +75,11 @@ impl Root {
         }
         step_by_step(self.fd.as_fd(), path, flags, mode)
     }
+}
+
+/// A path that leads to an open file, whatever becomes of its names.
+pub(crate) fn descriptor_path(file: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Walks the path part by part, refusing every symbolic link.

@@ -23,6 +23,8 @@ pub(super) struct Branch {
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
+    /// The directory that counts as split off.
+    pub(super) log: Option<std::path::PathBuf>,
     pub(super) line: Vec<Kept>,
     pub(super) lineage: Vec<Ancestor>,
     pub(super) branches: Vec<Branch>,

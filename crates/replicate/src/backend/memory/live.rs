@@ -1,5 +1,7 @@
 //! Keeps a volume's live directory and its snapshots in step.
 
+use std::path::Path;
+
 use flocker_base::{Head, VolumeId};
 
 use super::MemoryBackend;
@@ -14,6 +16,14 @@ impl MemoryBackend {
         let mut tree = Tree::new();
         read_tree(&folder, &folder, &mut tree)?;
         Ok(tree)
+    }
+
+    /// The directory stays where it is.
+    pub(super) fn note_split(&self, volume: VolumeId, memory: &mut Memory, log: &Path) -> bool {
+        let entries = self.folder(volume).join(log).read_dir();
+        let is_used = entries.is_ok_and(|mut entries| entries.next().is_some());
+        memory.log = is_used.then(|| log.to_owned());
+        is_used
     }
 
     pub(super) fn bring(&self, volume: VolumeId, memory: &mut Memory) -> Result<()> {

@@ -52,7 +52,7 @@ fn with_each_step_failing(
 
 impl Disk {
     /// What the disk has been given up to now.
-    fn image(&self) -> PathBuf {
+    pub(super) fn image(&self) -> PathBuf {
         let image = self.folder.path().join("image");
         let copied = std::process::Command::new("cp")
             .arg("--sparse=always")
@@ -62,7 +62,7 @@ impl Disk {
         image
     }
 
-    fn replaced_by(self, image: &Path) -> Self {
+    pub(super) fn replaced_by(self, image: &Path) -> Self {
         let folder = self.remount();
         fs::rename(image, folder.path().join("pool")).expect("rename");
         Self::mount(folder, 256)

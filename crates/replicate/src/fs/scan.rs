@@ -8,11 +8,13 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, statat};
 
-use super::tree::FileTime;
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
 use crate::fs::flags;
 use crate::fs::path::{PATH_MAX, vanished};
+
+/// Seconds and nanoseconds since the Unix epoch, as the file system keeps them.
+pub(crate) type FileTime = (i64, u32);
 
 /// What tells whether a file is still the one that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
