@@ -131,7 +131,7 @@ impl Operations for AgentOperations {
     async fn plan(&self, mut deployment: Deployment) -> Result<PlanReply, ApiError> {
         let warnings = deploy::check_volumes_stay(&deployment, &existing(&self.cx))?;
         image_pins::pin(&self.cx, &mut deployment, true).await;
-        let mut reply = services::plan(&self.cx, &deployment, &Rules::new())?;
+        let mut reply = services::plan(&self.cx, &deployment, &Rules::new(), None)?;
         reply.warnings.extend(warnings);
         Ok(reply)
     }

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 pub(crate) mod barrier;
 pub(crate) mod capabilities;
+pub(crate) mod colocation;
 pub(crate) mod error;
 mod groups;
 pub(crate) mod images;
@@ -35,6 +36,7 @@ pub(crate) mod placement;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
 pub(crate) mod sessions;
+pub(crate) mod succession;
 pub(crate) mod takeover;
 
 use crate::agent::node::bundle_store::BundleStore;
@@ -119,6 +121,8 @@ pub(crate) struct Context {
     pub(crate) locks: VolumeLocks,
     pub(crate) moves: Arc<Moves>,
     pub(crate) balance: Mutex<BalanceState>,
+    pub(crate) colocations: colocation::Cache,
+    pub(crate) successions: succession::Plans,
     /// The snapshots that are shown as folders here.
     pub(crate) snapshot_mounts: SnapshotMounts,
     /// What is done here with snapshots.
@@ -458,6 +462,9 @@ impl Context {
         let mut loads = BTreeMap::new();
         for placement in view.placements() {
             *loads.entry(placement.holder).or_default() += 1;
+        }
+        for volume in view.volumes().filter(|volume| view.placement(&volume.id).is_none()) {
+            *loads.entry(volume.birth.master).or_default() += 1;
         }
         loads
     }

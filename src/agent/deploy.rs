@@ -126,7 +126,7 @@ pub(crate) fn plan_with(
         let all = deployment.services.iter().filter(|s| s.volume.as_ref() == Some(&draft.name));
         users.extend(all.map(|s| (members.get(&s.name).map_or(&s.name, |it| &it.set), s)));
     }
-    volumes.sort_by_key(|(_, users)| placer.follows(users));
+    volumes.sort_by_key(|(_, users)| placer.turn(users));
     let mut siblings = siblings::Siblings::foresee(&volumes, existing, &placer);
     for (draft, users) in volumes {
         let change = match existing.volumes.get(&draft.name) {

@@ -2,6 +2,7 @@
 //! service's instances, and what moves where. `eligibility` has the rules that the others share.
 
 pub mod allocate;
+pub(crate) mod colocation;
 pub(crate) mod drain;
 pub(crate) mod eligibility;
 pub(crate) mod images;
@@ -12,4 +13,5 @@ pub(crate) mod relays;
 pub mod repair;
 mod replicas;
 pub(crate) mod shedding;
+pub(crate) mod succession;
 pub mod voters;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use anyhow::Result;
 use flocker_base::Clock;
 use flocker_proxy::Proxy;
-use flocker_quic::{Endpoint, EndpointConfig, Peers};
+use flocker_quic::{Endpoint, EndpointConfig, Peers, RequestLane};
 use flocker_replicate::Replicator;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -23,6 +23,7 @@ use crate::agent::node::bundle_store::BundleStore;
 use crate::agent::node::certificate::Certificate;
 use crate::agent::node::control_plane::{ControlPlane, in_use};
 use crate::agent::node::data_dialer::DataDialer;
+use crate::agent::node::data_thread::DataThread;
 use crate::agent::node::image_store::ImageStore;
 use crate::agent::node::platform::Platform;
 use crate::agent::node::removed::RemovedFlag;
@@ -43,13 +44,20 @@ use crate::engine::Engine;
 use crate::guard::Guard;
 use crate::names::Names;
 
-fn data_endpoint(
+/// The packets that a peer may leave unacknowledged on a connection for requests.
+const ACK_THRESHOLD: u32 = 8;
+
+async fn data_endpoint(
     options: &UpOptions,
     state_dir: &StateDir,
     clock: Arc<dyn Clock>,
-) -> Result<Endpoint> {
+) -> Result<(Endpoint, DataThread)> {
     let config = EndpointConfig::data(SocketAddr::new(options.bind, options.data_port));
-    Endpoint::bind_with_clock(&config, &state_dir.identity.to_quic(), clock).map_err(in_use)
+    let thread = DataThread::start().await?;
+    let mut lane = RequestLane::on(thread.handle().clone());
+    lane.ack_threshold = crate::agent::node::data_thread::experiment("ACKS", ACK_THRESHOLD);
+    let bound = Endpoint::bind_with_lane(&config, &state_dir.identity.to_quic(), clock, Some(lane));
+    Ok((bound.map_err(in_use)?, thread))
 }
 
 /// Builds the context on top of the control plane. `open_engine` yields the engine and its guard;
@@ -65,9 +73,9 @@ pub(crate) async fn build_context(
     let clock = Arc::clone(&platform.clock);
     let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
-    let endpoint = data_endpoint(options, state_dir, Arc::clone(&clock))?;
+    let (endpoint, thread) = data_endpoint(options, state_dir, Arc::clone(&clock)).await?;
     let data_peers = Peers::new(endpoint.clone(), plane.book.data());
-    let dialer = DataDialer::new(data_peers.clone(), plane);
+    let dialer = DataDialer::new(data_peers.clone(), plane, thread);
     let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
     let replicator = replicator(options, storage, fence, &dialer, &clock, random.random())?;
     let (engine, guard, admitted) = open_engine.await?;
@@ -106,6 +114,8 @@ pub(crate) async fn build_context(
         locks: locks::VolumeLocks::new(Arc::clone(&wake)),
         moves: Arc::new(Moves::default()),
         balance: Mutex::default(),
+        colocations: Mutex::default(),
+        successions: Mutex::default(),
         snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
         snapshot_operations: Arc::default(),
         operations: state::operation_records::own::OwnOperations::load(&plane.map),

@@ -11,6 +11,7 @@ pub(crate) mod pair;
 pub(crate) mod promises;
 mod restored;
 pub(crate) mod settled;
+pub(crate) mod together;
 
 use crate::history::history;
 use crate::machine::containers::Container;
@@ -38,6 +39,8 @@ pub(crate) enum Check {
     RefusalChangedNothing,
     /// While status shows no problem, any node can die.
     FailoverAsPromised,
+    /// A project starts on one node unless it is spread, and fails over to one where its replicas allow.
+    ProjectTogether,
     /// After the last fault, commands work, status is true, and nothing is left over.
     Converges,
     /// All services of a settled project run the same release.

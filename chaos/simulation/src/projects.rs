@@ -2,6 +2,7 @@
 //! store of three members, which can grow to five; and a fixed primary with a read replica.
 
 use std::fmt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use flocker::engine::Launch;
@@ -14,6 +15,17 @@ pub(crate) const PRIMARY: Service = Service { project: PAIR, name: "primary" };
 pub(crate) const REPLICA: Service = Service { project: PAIR, name: "replica" };
 /// The image that the registry has.
 pub(crate) const PUBLIC_IMAGE: &str = "server:1";
+
+/// What the files of one seed have in common.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Variant {
+    /// Without this, the shop's volumes have different masters.
+    pub(crate) is_together: bool,
+    /// Most releases give the shop's database a `log-directory`.
+    pub(crate) has_log: bool,
+}
+
+pub(crate) static VARIANT: OnceLock<Variant> = OnceLock::new();
 
 const SHOP_FILE: &str = "
 services:
@@ -34,7 +46,7 @@ services:
     x-flocker: {schedule: '* * * * *'}
 configs: {page: {content: hello}}
 volumes:
-  data: {x-flocker: {storage: STORAGE, snapshot-every: 5s}}
+  data: {x-flocker: {LOG_DIRECTORY storage: STORAGE, snapshot-every: 5s}}
   uploads: &often {x-flocker: {snapshot-every: 5s}}
   cache: *often
 ";
@@ -157,12 +169,18 @@ impl Release {
             PAIR => PAIR_FILE,
             _ => SHOP_FILE,
         };
+        let variant = VARIANT.get().expect("the seed has begun");
+        let placement = if variant.is_together { "together" } else { "spread" };
+        let log =
+            if variant.has_log && !number.is_multiple_of(3) { "log-directory: wal," } else { "" };
         let body = template
+            .replace("LOG_DIRECTORY", log)
             .replace("BUILT_IMAGE", &self.built_image())
             .replace("storage: STORAGE,", &storage)
             .replace("storage: STORAGE", &storage);
         let file = format!(
-            "x-base: &base
+            "x-flocker: {{placement: {placement}}}
+x-base: &base
   image: '{PUBLIC_IMAGE}'
   restart: always
   environment: {{PROJECT: {project}, RELEASE: '{number}', BROKEN: '{is_broken}'}}

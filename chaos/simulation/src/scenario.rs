@@ -11,12 +11,12 @@ pub(crate) mod plan;
 mod repair;
 
 use crate::checks::settled::{self, is_quiet};
-use crate::checks::{Check, data, members};
+use crate::checks::{Check, data, members, together};
 use crate::cluster::{self, within};
 use crate::faults::{self, ISOLATION, POWER_LOSS};
 use crate::history::history;
 use crate::operations::{self, Command};
-use crate::projects::{Release, SHOP};
+use crate::projects::{Release, SHOP, VARIANT};
 use crate::random::{chance, pick, seconds};
 use plan::Plan;
 
@@ -24,6 +24,7 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(seed: u64, only: &[String]) {
     let plan = Plan::choose(seed, only);
+    VARIANT.set(plan.variant).expect("a process runs one seed");
     tokio::spawn(cluster::run());
     if let Err(why) = set_up(&plan).await {
         return history().violate(Check::Converges, "", format!("at the start, {why}"));
@@ -75,6 +76,9 @@ async fn set_up(plan: &Plan) -> Result<(), String> {
     within(SETTLE_LIMIT, is_quiet).await?;
     for project in plan.projects {
         Command::deploy(pick(cluster::machines()), &Release::next(project), "--wait").run().await?;
+    }
+    if plan.projects.contains(&SHOP) {
+        together::verify_first_placement(plan.variant.is_together);
     }
     if plan.operations.iter().any(|operation| operation.uses_backups()) {
         Command::new(first, "", "backup enable /backups").run().await?;
@@ -128,7 +132,9 @@ async fn recover(plan: &Plan, began: Duration) -> Result<(), String> {
     data::verify(&nodes);
     members::verify_replaced(&nodes);
     if plan.projects.contains(&SHOP) {
-        settled::probe_failover(&status).await;
+        let stays_together =
+            plan.variant.is_together && together::can_fail_over_whole(&status).await;
+        settled::probe_failover(&status, stays_together).await;
     } else {
         members::probe_independence(&status).await;
     }

@@ -237,6 +237,9 @@ fn load_logged(
         }
     }
     let (mut project, builds) = translate::project(&defined, &context, &mut files);
+    if defined.is_spread {
+        project.spread();
+    }
     details.prebuilt = build::prebuilt(&defined, &builds, log);
     secrets::resolve(&mut project.deployment.secrets, &defined, &context, log)?;
     Ok(Some(Loaded::Project(Box::new(project), builds)))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_base::Name;
-use flocker_model::{Endpoints, PlacementRules, UpdatePolicy};
+use flocker_model::{Endpoints, NodeAttribute, PlacementRules, UpdatePolicy};
 use serde::{Deserialize, Serialize};
 
 use crate::Deployment;
@@ -41,4 +41,20 @@ pub struct Project {
     /// The placement rules of the services that have any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<Name, PlacementRules>,
+}
+
+/// The entry of [`Project::placement`] for the project as a whole. Older agents skip it, as it names no service.
+const WHOLE_PROJECT: &str = "x-flocker-project";
+
+impl Project {
+    /// Whether its services are placed independently of one another: `placement: spread`.
+    #[must_use]
+    pub fn is_spread(&self) -> bool {
+        self.placement.keys().any(|key| key.as_str() == WHOLE_PROJECT)
+    }
+
+    pub(crate) fn spread(&mut self) {
+        let rules = PlacementRules { spread: vec![NodeAttribute::Id], ..PlacementRules::default() };
+        self.placement.extend(Name::new(WHOLE_PROJECT).ok().map(|key| (key, rules)));
+    }
 }

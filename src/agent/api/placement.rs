@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::nodes::edit;
 use super::{drain, move_service};
 use crate::agent::context::Context;
+use crate::agent::context::colocation::{self, Colocations};
 use crate::agent::context::lookup::require_member;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::placement::{check_no_suspect, cluster, mode};
@@ -19,6 +20,7 @@ use crate::agent::migration::relief;
 use crate::agent::operations::deployment::rules::require_upgraded;
 use crate::agent::placement::moves::{Cluster, Relocation};
 use crate::agent::rpc::BalanceRequest;
+use crate::agent::state::annotations::TOGETHER;
 use crate::agent::state::local_data;
 use crate::api::{
     ApiError, Destination, MoveRequest, PlacementReport, PlacementRequest, PlannedMove, Progress,
@@ -61,6 +63,8 @@ async fn rebalance(
     progress: &mpsc::Sender<Progress>,
 ) -> PlacementReport {
     let (began, mut cluster) = (cx.now(), cluster(cx, |_| true));
+    let older = Colocations::new(&cx.map_view(), colocation::adoptable(cx).into_iter());
+    older.assign(&cx.map_view(), &mut cluster.units);
     let (moves, mut report) = (cluster.level(), PlacementReport::default());
     let (total, mut held) = (moves.len(), BTreeMap::<String, usize>::new());
     for (done, found) in (1..).zip(moves) {
@@ -94,7 +98,12 @@ async fn rebalance(
     report.obstacles.extend(held.into_iter().map(|(why, count)| {
         format!("{count} move(s) cannot be made while {why}; wait for it, or remove it")
     }));
+    let adopted = adopt(cx, &older, dry_run, &mut report);
     report.summary = match report.moves.len() {
+        0 if adopted > 0 && dry_run => {
+            format!("{adopted} project(s) would be kept together; nothing was changed")
+        }
+        0 if adopted > 0 => format!("{adopted} project(s) are now kept together"),
         0 if report.obstacles.is_empty() => "no move would improve the placement".to_owned(),
         count if dry_run => format!("{count} move(s) would be made; nothing was changed"),
         count => format!("{count} move(s) were made"),
@@ -110,6 +119,42 @@ async fn rebalance(
     let reports = join_all(asked.map(|it| relief::ask(cx, it, BalanceRequest::Report))).await;
     report.notes.extend(reports.into_iter().filter_map(|it| it.ok()?.advice));
     report
+}
+
+/// Keeps projects of earlier releases together from now on, and returns how many. It waits until all volumes have
+/// moved, so that the stateless services move only once.
+fn adopt(cx: &Context, older: &Colocations, dry_run: bool, report: &mut PlacementReport) -> usize {
+    if older.projects.is_empty() {
+        return 0;
+    }
+    if !report.obstacles.is_empty() {
+        report.notes.push(
+            "projects of earlier releases are kept together once a rebalance succeeds".to_owned(),
+        );
+        return 0;
+    }
+    let marks: Vec<_> =
+        older.projects.iter().map(|project| TOGETHER.set(&project.name, &())).collect();
+    if !dry_run && let Err(error) = cx.map.edit_annotated(&[], &marks) {
+        report.obstacles.push(format!("cannot record that projects are kept together: {error}"));
+        return 0;
+    }
+    let view = cx.map_view();
+    let verb = if dry_run { "would be" } else { "is now" };
+    for project in &older.projects {
+        let followers = project.followers.iter().filter_map(|id| view.service(id));
+        let names: Vec<&str> = followers.map(|service| service.name.as_str()).collect();
+        let effect = if names.is_empty() {
+            String::new()
+        } else {
+            format!(", which may move {}", names.join(", "))
+        };
+        report.notes.push(format!(
+            "project {} {verb} kept together{effect}; 'x-flocker: {{placement: spread}}' in its file turns that off",
+            project.name
+        ));
+    }
+    marks.len()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use flocker_gossip::model::{
 };
 
 use super::Context;
+use super::colocation::{self, Colocations};
 use super::nodes::nodes;
 use super::takeover::node_obstacle;
 use crate::agent::deploy::project;
@@ -167,6 +168,7 @@ pub(crate) fn master_of(view: &MapView, volume: VolumeId) -> Option<StoreId> {
 /// volumes, in the order of their ids. The service `until` and later ones are left out.
 pub(crate) fn reserve(
     view: &MapView,
+    projects: &Colocations,
     sites: &mut [Site],
     counts: impl Fn(&ServiceSpec) -> bool,
     until: Option<&ServiceSpec>,
@@ -180,7 +182,7 @@ pub(crate) fn reserve(
     for (service, rules) in stateful.into_iter().chain(earlier) {
         let shares: BTreeMap<StoreId, u16> = match service.volume_id() {
             Some(volume) => master_of(view, volume).map(|it| (it, 1)).into_iter().collect(),
-            None => instances::shares(service, needs_of(view, service), sites),
+            None => instances::shares(service, projects.needs(view, service), sites),
         };
         for Site { host, .. } in &mut *sites {
             for _ in 0..shares.get(&host.store()).copied().unwrap_or(0) {
@@ -203,7 +205,7 @@ pub(crate) fn hosts(cx: &Context, counts: impl Fn(&ServiceSpec) -> bool) -> Vec<
         Site::new(Host { obstacle, replicas, ..host(cx, &view, node.candidate) })
     });
     let mut sites: Vec<Site> = sites.collect();
-    reserve(&view, &mut sites, counts, None);
+    reserve(&view, &colocation::all(cx), &mut sites, counts, None);
     sites.into_iter().map(|it| it.host).collect()
 }
 
@@ -223,11 +225,12 @@ pub(crate) fn unit(view: &MapView, volume: &VolumeSpec) -> Unit {
         pinned: services().any(|it| it.options().pinned),
         home: last_move(view, volume.id).and_then(|it| it.home),
         avoid: BTreeSet::new(),
+        project: None,
     }
 }
 
 /// The nodes with their health, and the volumes that `includes` accepts and that are not in the trash.
-/// All members of sets are included, because they keep apart.
+/// All members of sets are included, because they keep apart, and so are the other volumes of a project that keeps together.
 pub(crate) fn cluster(cx: &Context, includes: impl Fn(VolumeId) -> bool) -> Cluster {
     let (view, mut hosts) = (cx.map_view(), hosts(cx, |_| true));
     for host in hosts.iter_mut().filter(|it| it.obstacle.is_none()) {
@@ -236,8 +239,17 @@ pub(crate) fn cluster(cx: &Context, includes: impl Fn(VolumeId) -> bool) -> Clus
     let members = view.services().filter(|it| ensembles::has_siblings(&it.spec));
     let members: BTreeSet<VolumeId> = members.filter_map(|it| it.spec.volume_id()).collect();
     let volumes = view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none());
-    let volumes = volumes.filter(|it| includes(it.id) || members.contains(&it.id));
-    Cluster { hosts, units: volumes.map(|it| unit(&view, it)).collect() }
+    let projects = colocation::all(cx);
+    let is_companion = |id| {
+        projects
+            .of_volume(id)
+            .is_some_and(|project| project.volumes.iter().any(|other| includes(*other)))
+    };
+    let volumes =
+        volumes.filter(|it| includes(it.id) || members.contains(&it.id) || is_companion(it.id));
+    let mut units: Vec<Unit> = volumes.map(|it| unit(&view, it)).collect();
+    projects.assign(&view, &mut units);
+    Cluster { hosts, units }
 }
 
 /// Why no optional move may be made between these nodes now, if so: a failover in their regions may be about

@@ -2,13 +2,15 @@
 //! node can meet. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flocker_base::{Name, ServiceId, StoreId, VolumeId};
-use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy};
+use flocker_gossip::model::{Availability, PlacementRules, ProjectSpec, VolumePolicy};
 
 use super::sets::apart_from;
 use crate::agent::model::Decode as _;
 use crate::agent::placement::allocate::{Allocation, Candidate, allocate_among};
+use crate::agent::placement::colocation::Colocation;
 use crate::agent::placement::eligibility::{
     Host, Needs, Role, combined, eligible, refusals, score,
 };
@@ -16,7 +18,7 @@ use crate::agent::placement::images::expected_exclusions;
 use crate::agent::placement::instances::{Site, spread};
 use crate::agent::placement::voters::MIN_VOTERS;
 use crate::api::{ApiError, ErrorCode};
-use crate::manifest::ServiceDraft;
+use crate::manifest::{Deployment, ServiceDraft};
 
 /// The nodes and the rules that a deployment is planned with.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +33,8 @@ pub(crate) struct Placer {
     pub(crate) masters: BTreeMap<VolumeId, StoreId>,
     /// The masters of the services that have or are named in a rule about other services.
     pub(crate) nodes: BTreeMap<Name, Vec<StoreId>>,
+    /// The projects that are kept together, with the volumes placed so far.
+    pub(crate) projects: Vec<Colocation>,
 }
 
 /// The services of a volume, each with the name that its rules are under.
@@ -40,6 +44,45 @@ impl Placer {
     /// Active nodes without labels, and no rules.
     pub(crate) fn plain(candidates: &[Candidate]) -> Self {
         Self { hosts: candidates.iter().map(Host::unnamed).collect(), ..Self::default() }
+    }
+
+    /// Adds the deployment's single instances to those that the project already has.
+    pub(crate) fn keep_together(
+        &mut self,
+        mut project: Colocation,
+        record: &ProjectSpec,
+        deployment: &Deployment,
+    ) {
+        let mut all = Vec::new();
+        for name in record.services.values() {
+            let mut drafts = deployment.services.iter().filter(|draft| draft.name == *name);
+            // A restore has a draft for each member of a set.
+            let (Some(draft), None) = (drafts.next(), drafts.next()) else { continue };
+            let mut rules = self.rules.get(name).cloned().unwrap_or_default();
+            let options = draft.engine.options();
+            if draft.instances.unwrap_or(1) > 1
+                || options.global
+                || options.ensemble().is_some()
+                || !rules.apart.is_empty()
+            {
+                project.services.remove(name);
+                continue;
+            }
+            if let Some(container) = draft.engine.container() {
+                rules.constraints.extend(expected_exclusions(container, &self.hosts));
+            }
+            project.services.insert(name.clone());
+            all.push(rules);
+        }
+        self.projects.push(Colocation { rules: combined(&all), ..project });
+    }
+
+    /// The index of the project that all these services are single instances of.
+    fn project_of(&self, users: &Users<'_>) -> Option<usize> {
+        self.projects.iter().position(|project| {
+            !users.is_empty()
+                && users.iter().all(|(_, draft)| project.services.contains(&draft.name))
+        })
     }
 
     fn needs(&self, users: &Users<'_>) -> Needs {
@@ -55,13 +98,17 @@ impl Placer {
             |it| self.nodes.get(it).cloned().unwrap_or_default(),
             |it| Some(host(it)?.candidate.region.clone()),
         );
-        Needs::new(rules, users.iter().any(|(_, it)| it.engine.container().is_some()))
+        let mut needs =
+            Needs::new(rules, users.iter().any(|(_, it)| it.engine.container().is_some()));
+        needs.project = self.project_of(users).map(|index| Arc::new(self.projects[index].clone()));
+        needs
     }
 
-    /// Whether the volume follows its project's region. The others are placed first, since they choose it.
-    pub(super) fn follows(&self, users: &Users<'_>) -> bool {
+    /// Volumes are placed in this order: those that choose their project's region or node come first.
+    pub(super) fn turn(&self, users: &Users<'_>) -> (bool, bool) {
         let mut rules = users.iter().filter_map(|(name, _)| self.rules.get(*name));
-        rules.any(|it| !it.region_of.is_empty())
+        let is_pinned = users.iter().any(|(_, draft)| draft.engine.options().pinned);
+        (rules.any(|it| !it.region_of.is_empty()), !is_pinned && self.project_of(users).is_some())
     }
 
     /// Whether a constraint or a mark keeps the volume's replicas from some node.
@@ -105,9 +152,13 @@ impl Placer {
         let has_wishes = !needs.rules.prefer.is_empty()
             || !needs.rules.spread.is_empty()
             || users.iter().any(|(_, it)| it.engine.options().ensemble().is_some());
-        let best = able().map(|it| score(it, &needs)).min().filter(|_| has_wishes);
-        let leaders =
-            able().filter(|it| best.as_ref().is_none_or(|best| score(it, &needs) == *best));
+        let rank = |host: &Host| {
+            let closeness =
+                needs.project.as_ref().map(|project| project.rank(host, &project.masters));
+            (has_wishes.then(|| score(host, &needs)), closeness)
+        };
+        let best = able().map(rank).min();
+        let leaders = able().filter(|host| Some(rank(host)) == best);
         let leaders: BTreeSet<StoreId> = leaders.map(Host::store).collect();
         self.hosts
             .iter()
@@ -130,6 +181,10 @@ impl Placer {
         self.reserve(found.birth.master, &needs, 1);
         for host in &mut self.hosts {
             host.replicas += usize::from(found.birth.replicas.contains(&host.store()));
+        }
+        if let Some(index) = self.project_of(users) {
+            self.projects[index].masters.push(found.birth.master);
+            self.projects[index].replicas.extend(&found.birth.replicas);
         }
         for (name, _) in users {
             self.nodes.entry((*name).clone()).or_default().push(found.birth.master);

@@ -14,10 +14,10 @@ use futures_util::future::{OptionFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
 use super::{connections, relocate, shedding};
-use crate::agent::context::Context;
 use crate::agent::context::nodes::is_old_release;
 use crate::agent::context::placement::{availability, check_no_suspect, cluster, last_move, mode};
 use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
+use crate::agent::context::{Context, colocation};
 use crate::agent::node::usage::UsageReader;
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::moves::{Cluster, Unit};
@@ -94,9 +94,20 @@ async fn volume_use(
 ) -> BTreeMap<VolumeId, Utilization> {
     // Older counters are from an earlier pressure.
     times.retain(|_, (then, ..)| cx.now() < *then + LASTING);
-    let (before, instances) = (std::mem::take(times), locked(&cx.instances).clone());
+    let before = std::mem::take(times);
+    let projects = colocation::all(cx);
     let mut all: BTreeMap<VolumeId, Utilization> = BTreeMap::new();
-    for instance in instances {
+    for instance in cx.engine.instances().await {
+        // A stateless instance counts towards the volume that it would follow.
+        let volume = match instance.one_of {
+            None => instance.volume,
+            Some(one) => {
+                match projects.of_service(one.service).and_then(|project| project.anchor()) {
+                    Some((volume, master)) if master == cx.me => volume,
+                    _ => continue,
+                }
+            }
+        };
         let Ok(stats) = cx.engine.stats(instance.service).await else { continue };
         let bytes = cx.engine.disk_bytes(instance.service).await;
         times.insert(instance.service, (cx.now(), stats.cpu, bytes));
@@ -108,7 +119,7 @@ async fn volume_use(
         let own_bytes = u128::from(bytes.saturating_sub(*bytes_before)) * SAMPLE_EVERY.as_millis();
         let own_bytes = u64::try_from(own_bytes / span).unwrap_or(u64::MAX).min(disk_bytes);
         let io_milli = disk_busy.saturating_mul(own_bytes) / disk_bytes.max(1);
-        let sum = all.entry(instance.volume).or_default();
+        let sum = all.entry(volume).or_default();
         *sum = sum.plus(Utilization { cpu_milli, memory: stats.memory, io_milli });
     }
     all
@@ -145,24 +156,33 @@ pub(crate) async fn relieve(cx: &Arc<Context>) -> Option<String> {
         Ok(offer) => offer,
         Err(why) => return Some(stays(why)),
     };
-    let (unit, to) = (&cluster.units[offer.unit], cx.name_of(offer.to));
-    if mode_of(unit) == RebalanceMode::Auto {
+    let to = cx.name_of(offer.to);
+    let units: Vec<&Unit> = [&offer.unit]
+        .into_iter()
+        .chain(&offer.companions)
+        .map(|index| &cluster.units[*index])
+        .collect();
+    let is_automatic = || units.iter().all(|unit| mode_of(unit) == RebalanceMode::Auto);
+    if is_automatic() {
         // Only the servers know some of what would end a session.
-        connections::inspected(cx, unit.volume).await;
+        for unit in &units {
+            connections::inspected(cx, unit.volume).await;
+        }
     }
-    if mode_of(unit) != RebalanceMode::Auto {
-        let cost = match ended(unit) {
+    let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
+    if !is_automatic() {
+        let cost = match units.iter().copied().map(ended).sum::<usize>() {
             0 => String::new(),
             count => format!(" but end {count} connection(s)"),
         };
-        return Some(format!(
-            "'flocker move {} --to {to}' would help{cost}: {}",
-            unit.name, offer.reason
-        ));
+        let commands: Vec<_> =
+            names.iter().map(|name| format!("'flocker move {name} --to {to}'")).collect();
+        return Some(format!("{} would help{cost}: {}", commands.join(" and "), offer.reason));
     }
-    Some(match carry_out(cx, unit, &offer, next_rest(last_move(&view, unit.volume), now)).await {
-        Ok(()) => format!("{} moved to {to}: {}", unit.name, offer.reason),
-        Err(error) => stays(format!("the move of {} to {to} failed: {}", unit.name, error.message)),
+    let names = names.join(" and ");
+    Some(match carry_out(cx, &units, &offer).await {
+        Ok(()) => format!("{names} moved to {to}: {}", offer.reason),
+        Err(error) => stays(format!("the move of {names} to {to} failed: {}", error.message)),
     })
 }
 
@@ -204,21 +224,21 @@ async fn headrooms(cx: &Context, cluster: &Cluster) -> BTreeMap<StoreId, Headroo
         .collect()
 }
 
-async fn carry_out(
-    cx: &Arc<Context>,
-    unit: &Unit,
-    offer: &Offer,
-    rest: u32,
-) -> Result<(), ApiError> {
+async fn carry_out(cx: &Arc<Context>, units: &[&Unit], offer: &Offer) -> Result<(), ApiError> {
     ask(cx, offer.to, BalanceRequest::Accept(offer.demand)).await?;
     locked(&cx.balance).monitor.begin();
-    let moved =
-        relocate::perform(cx, Intent::MoveForLoad, unit, (offer.to, &offer.reason), None, rest)
-            .await;
-    locked(&cx.balance).monitor.finish();
-    if moved.is_err() {
-        locked(&cx.balance).monitor.note_failure(unit.volume);
+    let mut moved = Ok(());
+    for unit in units {
+        let rest = next_rest(last_move(&cx.map_view(), unit.volume), cx.clock.wall());
+        moved =
+            relocate::perform(cx, Intent::MoveForLoad, unit, (offer.to, &offer.reason), None, rest)
+                .await;
+        if moved.is_err() {
+            locked(&cx.balance).monitor.note_failure(unit.volume);
+            break;
+        }
     }
+    locked(&cx.balance).monitor.finish();
     // A target that does not hear of it forgets the move in time.
     drop(ask(cx, offer.to, BalanceRequest::Finished).await);
     moved.map_err(|it| it.error)

@@ -48,10 +48,14 @@ pub(crate) enum Capability {
     Mirrors = 19,
     /// They cannot keep or copy a read replica's data, and hash the label of a fixed primary.
     Pairs = 20,
+    /// They leave a volume's `log-directory` in the pool, and do not report that.
+    LogDirectory = 21,
+    /// They place a project's instances independently, and order equal failover candidates by id.
+    Colocation = 22,
 }
 
 impl Capability {
-    const LAST: Self = Self::Pairs;
+    const LAST: Self = Self::Colocation;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -71,6 +75,8 @@ impl Capability {
             Self::Isolation => "isolate a copy of a project",
             Self::Mirrors => "copy a volume to its readers",
             Self::Pairs => "recover a primary from its replica",
+            Self::LogDirectory => "use 'log-directory'",
+            Self::Colocation => "keep a project together",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

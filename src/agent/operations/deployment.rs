@@ -55,7 +55,7 @@ async fn apply(
     deployment: &Deployment,
 ) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
     let rules = &Rules::new();
-    let (plan, _) = services::plan_records(cx, deployment, rules)?;
+    let (plan, _) = services::plan_records(cx, deployment, rules, None)?;
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
     revisions::prepare(cx, deployment)?;
     // Secrets come before those who read them.

@@ -17,6 +17,7 @@ use super::deployment::{existing, replacement};
 use super::{reruns, rollout, secrets, stats};
 use crate::agent::context::Context;
 use crate::agent::context::capabilities::{Capability, lacks};
+use crate::agent::context::colocation::Deploying;
 use crate::agent::context::lookup::{self, find_service};
 use crate::agent::context::nodes::old_node;
 use crate::agent::context::replicas::replica_nodes;
@@ -356,11 +357,12 @@ pub(super) fn plan_records(
     cx: &Context,
     deployment: &Deployment,
     rules: &Rules,
+    project: Option<Deploying<'_>>,
 ) -> Result<(Plan, Existing), ApiError> {
     lookup::require_member(cx)?;
     deploy::project::check_version(deployment, old_node(cx).as_ref())?;
     let existing = existing(cx);
-    let placer = rules::placer(cx, deployment, rules)?;
+    let placer = rules::placer(cx, deployment, rules, project.as_slice())?;
     let now = cx.clock.wall();
     let view = cx.map_view();
     let mut deployment = deployment.clone();
@@ -380,8 +382,9 @@ pub(crate) fn plan(
     cx: &Context,
     deployment: &Deployment,
     rules: &Rules,
+    project: Option<Deploying<'_>>,
 ) -> Result<PlanReply, ApiError> {
-    let (plan, existing) = plan_records(cx, deployment, rules)?;
+    let (plan, existing) = plan_records(cx, deployment, rules, project)?;
     let (_, secrets) = secrets::deployed(cx, deployment)?;
     let places = |stores: &[StoreId]| {
         let names: Vec<String> = stores.iter().map(|it| cx.name_of(*it).to_string()).collect();

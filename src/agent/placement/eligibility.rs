@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flocker_base::{Name, StoreId};
 use flocker_gossip::model::{
@@ -11,6 +12,7 @@ use flocker_gossip::model::{
 };
 
 use super::allocate::Candidate;
+use super::colocation::Colocation;
 use crate::agent::takeover::Obstacle;
 
 /// The most nodes whose reasons one message lists.
@@ -98,6 +100,11 @@ impl Host {
         }
     }
 
+    /// How many of the constraints, and how many of the preferences, it does not match.
+    pub(crate) fn mismatches(&self, rules: &PlacementRules) -> (usize, usize) {
+        (rules.constraints.iter().filter(|rule| !self.matches(rule)).count(), self.unmet(rules))
+    }
+
     /// How many of the preferences it does not match.
     fn unmet(&self, rules: &PlacementRules) -> usize {
         rules.prefer.iter().filter(|it| !self.matches(it)).count()
@@ -111,6 +118,10 @@ pub(crate) struct Needs {
     container: bool,
     /// The kind of storage that an existing volume is on.
     pub(crate) storage: Option<Name>,
+    /// The project that it shares a node with.
+    pub(crate) project: Option<Arc<Colocation>>,
+    /// Where that project's volumes are expected to go, while their node is lost or drained.
+    pub(crate) successor: Option<StoreId>,
     /// The service's other instances by node, and by the value of each spread attribute.
     per_node: BTreeMap<StoreId, u16>,
     per_value: BTreeMap<(usize, Option<String>), u16>,

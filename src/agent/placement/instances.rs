@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::{Availability, ServiceSpec};
 
+use super::colocation::{Colocation, count};
 use super::eligibility::{Host, Needs, Role, Tier, score, tier};
 
 /// A node that takes instances.
@@ -15,7 +16,7 @@ pub(crate) struct Site {
     pub(crate) host: Host,
     /// Services that keep failing there. It gets only the instances that no other node can take.
     pub(crate) unable: Vec<ServiceId>,
-    /// The instances that it runs. Needed only if it is cordoned, or the service has constraints.
+    /// The instances that it runs. Needed only if it is cordoned, or the service has constraints or follows volumes.
     pub(crate) runs: BTreeMap<ServiceId, u16>,
     /// The containers that stay unless the node is drained: its Docker is silent, or they have local data.
     pub(crate) anchored: BTreeMap<ServiceId, u16>,
@@ -56,7 +57,8 @@ pub(crate) fn shares(
     hosts.filter(|it| it.meets(&needs.rules).is_ok()).map(|it| (it.store(), 1)).collect()
 }
 
-/// Spreads instances by [`score`], then as evenly as possible over regions, then over zones. Among equals
+/// Spreads instances by [`score`], then as evenly as possible over regions, then over zones. A single one
+/// stays with its project. Among equals
 /// the node with the highest weight for this service goes first (rendezvous hashing, Thaler and
 /// Ravishankar 1998).
 pub(crate) fn spread(
@@ -88,7 +90,11 @@ pub(crate) fn spread(
             let zone = node.zone.as_ref().and_then(|zone| zones.get(&(&node.region, zone)));
             // A cordoned node keeps its instances, whatever joins the cluster.
             let is_new = !is_anchored && (tier != Tier::Eligible || host.availability.is_active());
-            let place = (in_region, zone.copied().unwrap_or(0), *weight, node.store);
+            let closeness = needs
+                .project
+                .as_ref()
+                .map(|project| closeness(service, site, project, needs.successor));
+            let place = (closeness, in_region, zone.copied().unwrap_or(0), *weight, node.store);
             Some((site.unable.contains(&service), is_new, tier, score(host, &needs), place, index))
         });
         let Some((.., index)) = ranked.min() else { break };
@@ -105,9 +111,33 @@ pub(crate) fn spread(
     chosen
 }
 
-/// A node's weight for the service or volume with this id.
-pub(super) fn weight(id: &[u8; 16], store: StoreId) -> u64 {
-    let both = [*id, *store.as_bytes()].concat();
+/// How well a node keeps a single instance with its project; less is better. It runs beside the volumes. While
+/// their node cannot take it, it starts on their successor, and stays wherever it has started until they arrive.
+/// A project without volumes gathers round the instances that cannot move, or on the node that its name picks.
+fn closeness(
+    service: ServiceId,
+    site: &Site,
+    project: &Colocation,
+    successor: Option<StoreId>,
+) -> impl Ord + use<> {
+    let node = site.host.store();
+    let attraction = (
+        count(&project.masters, node),
+        project.anchor().is_some_and(|(_, master)| master == node),
+        site.runs.contains_key(&service),
+        successor == Some(node),
+        project.followers.iter().any(|other| site.anchored.contains_key(other)),
+    );
+    (
+        Reverse(attraction),
+        site.host.mismatches(&project.rules),
+        weight(project.name.as_str().as_bytes(), node),
+    )
+}
+
+/// A node's weight for the service, volume or project with this id.
+pub(super) fn weight(id: &[u8], store: StoreId) -> u64 {
+    let both = [id, &store.as_bytes()[..]].concat();
     let hash = blake3::hash(&both);
     number_of(&hash)
 }

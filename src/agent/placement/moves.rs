@@ -4,10 +4,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use flocker_base::{Name, StoreId, VolumeId};
-use flocker_gossip::model::{Availability, NodeAttribute, PlacementRules, RebalanceMode};
+use flocker_gossip::model::{Availability, NodeAttribute, PlacementRules};
 
+mod level;
+
+use super::colocation::Colocation;
 use super::eligibility::{Host, Needs, Refusal, Role, eligible, refusals, score};
 
 /// What moves as one: a volume with its services.
@@ -29,6 +33,17 @@ pub(crate) struct Unit {
     pub(crate) home: Option<StoreId>,
     /// Nodes to which a move has failed. Others are tried first.
     pub(crate) avoid: BTreeSet<StoreId>,
+    /// The project that it shares a node with.
+    pub(crate) project: Option<Arc<Colocation>>,
+}
+
+impl Unit {
+    fn is_with(&self, other: &Self) -> bool {
+        self.project
+            .as_ref()
+            .zip(other.project.as_ref())
+            .is_some_and(|(own, theirs)| own.name == theirs.name)
+    }
 }
 
 /// A move of one of the cluster's units.
@@ -76,6 +91,12 @@ impl Cluster {
         }
         let (needs, from) = (self.needs(unit), self.host(unit.master));
         let others = || self.hosts.iter().filter(|it| it.store() != unit.master && filter(it));
+        let masters: Vec<StoreId> = self
+            .units
+            .iter()
+            .filter(|other| other.is_with(unit))
+            .map(|other| other.master)
+            .collect();
         let best =
             others().filter(|it| eligible(it, &needs, Role::Service).is_ok()).min_by_key(|it| {
                 let (node, store) = (&it.candidate, it.store());
@@ -85,6 +106,9 @@ impl Cluster {
                     unit.avoid.contains(&store),
                     score(it, &needs),
                     is_far,
+                    unit.project.as_ref().map(|project| {
+                        (project.rank(it, &masters), Reverse(project.held_by(store)))
+                    }),
                     needs_copy,
                     node.load,
                     store,
@@ -144,99 +168,38 @@ impl Cluster {
         Ok(Some(self.relocate(index, to, reason)))
     }
 
-    /// The moves that put services on the nodes that they prefer, and then even out the number of
-    /// volumes with services within each region. No unit moves twice.
-    pub(crate) fn level(&mut self) -> Vec<Relocation> {
-        for host in &mut self.hosts {
-            let own = self.units.iter().filter(|it| it.has_services && it.master == host.store());
-            host.candidate.load = own.count();
+    /// A unit with the others of its project on the same node. They move together if they can.
+    pub(crate) fn party(&self, index: usize) -> Vec<usize> {
+        let unit = &self.units[index];
+        if unit.project.is_none() {
+            return vec![index];
         }
-        let is_free = |it: &Unit| it.has_services && it.rules.rebalance != Some(RebalanceMode::Off);
-        let is_up = |it: &Unit| self.host(it.master).is_some_and(|it| it.obstacle.is_none());
-        let mut free: BTreeSet<usize> = (0..self.units.len()).collect();
-        free.retain(|it| is_free(&self.units[*it]) && is_up(&self.units[*it]));
-        let mut moves = Vec::new();
-        let follows =
-            |cluster: &Self, index: usize| !cluster.units[index].rules.region_of.is_empty();
-        let mut order: Vec<usize> = free.iter().copied().collect();
-        order.sort_by_key(|it| follows(self, *it));
-        let mut has_left = BTreeSet::new();
-        for index in order {
-            let unit = &self.units[index];
-            // Its preference still names the region that the other is leaving.
-            if unit.rules.region_of.iter().any(|it| has_left.contains(it)) {
-                continue;
-            }
-            if let Some((to, reason)) = self.better_node(unit) {
-                if !follows(self, index) {
-                    has_left.insert(unit.set.as_ref().unwrap_or(&unit.name).clone());
-                }
-                free.remove(&index);
-                moves.push(self.relocate(index, to, reason));
-            }
-        }
-        let mut sources: Vec<usize> = (0..self.hosts.len()).collect();
-        loop {
-            sources.sort_by_key(|it| (Reverse(self.hosts[*it].candidate.load), *it));
-            let next = sources.iter().find_map(|it| self.lighten(&self.hosts[*it], &free));
-            let Some((index, to, reason)) = next else { return moves };
-            free.remove(&index);
-            moves.push(self.relocate(index, to, reason));
-        }
+        let is_beside = |other: &Unit| other.master == unit.master && other.is_with(unit);
+        (0..self.units.len()).filter(|other| is_beside(&self.units[*other])).collect()
     }
 
-    /// Where a unit goes if its node is overcommitted, or another one scores better.
-    fn better_node(&self, unit: &Unit) -> Option<(StoreId, String)> {
-        let (from, needs) = (self.host(unit.master)?, self.needs(unit));
-        let without = Host { reserved: from.reserved.minus(unit.rules.reserves), ..from.clone() };
-        if let Err(refusal) = without.fits(unit.rules.reserves) {
-            let to = self.target(unit, |_| true).ok()?;
-            return Some((to.store(), format!("{} {refusal}", from.name)));
-        }
-        let here = score(from, &needs);
-        let to = self.target(unit, |it| score(it, &needs) < here).ok()?;
-        let (there, all) = (score(to, &needs), unit.rules.prefer.len());
-        let reason = if there.siblings < here.siblings {
-            let (a, b) = (here.siblings, there.siblings);
-            format!("{} runs {a} other member(s) of its set and {} runs {b}", from.name, to.name)
-        } else if there.unmet < here.unmet {
-            let (a, b) = (all - there.unmet, all - here.unmet);
-            format!(
-                "{} matches {a} of its {all} preference(s) and {} matches {b}",
-                to.name, from.name
-            )
-        } else {
-            format!("its set is spread more evenly with a member on {}", to.name)
-        };
-        Some((to.store(), reason))
+    /// Whether a unit can go to a node that suits its own rules no worse than its present one.
+    pub(crate) fn suits(&self, unit: &Unit, to: &Host) -> bool {
+        let needs = self.needs(unit);
+        !unit.pinned
+            && eligible(to, &needs, Role::Service).is_ok()
+            && self.host(unit.master).is_some_and(|from| score(to, &needs) <= score(from, &needs))
     }
 
-    /// A unit of this node for the least loaded node of its region that has at least two fewer.
-    fn lighten(&self, from: &Host, free: &BTreeSet<usize>) -> Option<(usize, StoreId, String)> {
-        let (region, load) = (&from.candidate.region, from.candidate.load);
-        let is_lighter =
-            |it: &&Host| it.candidate.region == *region && it.candidate.load + 2 <= load;
-        let lighter: Vec<&Host> = self.hosts.iter().filter(is_lighter).collect();
-        let own =
-            free.iter().filter(|it| !lighter.is_empty() && self.units[**it].master == from.store());
-        let best_of = |index: &usize| {
-            let (unit, needs) = (&self.units[*index], self.needs(&self.units[*index]));
-            let here = score(from, &needs);
-            let suits = |it: &&&Host| {
-                !unit.pinned
-                    && eligible(it, &needs, Role::Service).is_ok()
-                    && score(it, &needs) <= here
-            };
-            let key = |it: &&Host| {
-                (it.candidate.load, !unit.replicas.contains(&it.store()), *index, it.store())
-            };
-            lighter.iter().filter(suits).map(key).min()
-        };
-        let (fewer, _, index, to) = own.filter_map(best_of).min()?;
-        let (here, there) = (&from.name, &self.host(to)?.name);
-        let reason =
-            format!("{here} is master of {load} volumes with services, {there} of {fewer}");
-        Some((index, to, reason))
+    /// The same for a whole party, whose stateless services must be able to follow.
+    pub(crate) fn suits_all(&self, party: &[usize], from: &Host, to: &Host) -> bool {
+        party.iter().map(|index| &self.units[*index]).all(|unit| {
+            self.suits(unit, to)
+                && unit.project.as_ref().is_none_or(|project| {
+                    to.mismatches(&project.rules) <= from.mismatches(&project.rules)
+                        && to.fits(project.rules.reserves).is_ok()
+                })
+        })
+    }
+
+    /// How many of these units have no replica on a node.
+    pub(crate) fn copies(&self, units: &[usize], to: StoreId) -> usize {
+        units.iter().filter(|index| !self.units[**index].replicas.contains(&to)).count()
     }
 }
 

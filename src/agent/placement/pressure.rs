@@ -10,7 +10,7 @@ use flocker_base::{BootTime, StoreId, VolumeId, WallTime};
 use flocker_gossip::model::LastMove;
 use serde::{Deserialize, Serialize};
 
-use super::eligibility::{Host, Role, eligible, score};
+use super::eligibility::Host;
 use super::moves::{Cluster, Unit};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -161,8 +161,10 @@ impl Headroom {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) unit: usize,
+    /// The other units of its project, which move with it.
+    pub(crate) companions: Vec<usize>,
     pub(crate) to: StoreId,
-    /// What the unit is expected to use at its peak.
+    /// What they are expected to use at their peaks.
     pub(crate) demand: Utilization,
     pub(crate) reason: String,
 }
@@ -296,7 +298,8 @@ impl Monitor {
         }))
     }
 
-    /// The cheapest move that ends the pressure, or else the one that helps most. `peers` are the nodes that
+    /// The cheapest move that ends the pressure, or else the one that helps most. A project is
+    /// split only if no whole one can move. `peers` are the nodes that
     /// accept moves, and `may_move` says which of this node's units are free to go.
     pub(crate) fn offer(
         &self,
@@ -313,48 +316,73 @@ impl Monitor {
         let is_stuck = |volume| !peers.values().any(|it| it.fits(self.demand(volume)));
         let is_filled =
             sample.volumes.iter().any(|(id, it)| percent(*it) > resource.limit() && is_stuck(*id));
-        let own = cluster
-            .units
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| it.master == me.store() && !it.pinned);
-        let own: Vec<_> =
-            own.filter(|(_, it)| sample.volumes.contains_key(&it.volume) && may_move(it)).collect();
+        let is_free = |unit: &Unit| unit.master == me.store() && !unit.pinned && may_move(unit);
+        let own: Vec<usize> = (0..cluster.units.len())
+            .filter(|index| {
+                let unit = &cluster.units[*index];
+                // A project's idle volumes move with it.
+                (sample.volumes.contains_key(&unit.volume) || unit.project.is_some())
+                    && is_free(unit)
+            })
+            .collect();
         let near = peers.iter().filter_map(|(id, room)| Some((cluster.host(*id)?, room)));
         let near: Vec<_> = near.filter(|it| it.0.candidate.region == me.candidate.region).collect();
         let mut options = Vec::new();
-        for (index, unit) in &own {
-            let after = percent(sample.used.minus(sample.volumes[&unit.volume]));
-            let helps = |load: u64| is_filled || load * 10 <= before * 9;
+        for (splits, party) in parties(cluster, &own) {
+            let volumes = || party.iter().map(|index| cluster.units[*index].volume);
+            let used = volumes().filter_map(|volume| sample.volumes.get(&volume).copied());
+            let Some(used) = used.reduce(Utilization::plus) else { continue };
+            let after = percent(sample.used.minus(used));
+            let helps = |load: u64| (is_filled && !splits) || load * 10 <= before * 9;
             if !helps(after) {
                 continue;
             }
-            let (needs, demand) = (cluster.needs(unit), self.demand(unit.volume));
+            let demand = volumes()
+                .map(|volume| self.demand(volume))
+                .fold(Utilization::default(), Utilization::plus);
+            let has_failed = volumes().any(|volume| self.failed.contains(&volume));
             for &(host, room) in &near {
                 let there = room.after(resource, demand);
-                if room.fits(demand)
-                    && helps(there)
-                    && eligible(host, &needs, Role::Service).is_ok()
-                    && score(host, &needs) <= score(me, &needs)
-                {
-                    let (remains, copies) =
-                        (after.max(resource.limit()), !unit.replicas.contains(&host.store()));
-                    let has_failed = self.failed.contains(&unit.volume);
-                    let cost = (has_failed, remains, copies, there, *index, host.store());
-                    options.push((cost, after, host));
+                let suits = || {
+                    if splits {
+                        cluster.suits(&cluster.units[party[0]], host)
+                    } else {
+                        cluster.suits_all(&party, me, host)
+                    }
+                };
+                if room.fits(demand) && helps(there) && suits() {
+                    let remains = after.max(resource.limit());
+                    let copies = cluster.copies(&party, host.store());
+                    let cost = (has_failed, splits, remains, copies, there, party[0], host.store());
+                    options.push((cost, after, host, demand, party[1..].to_vec()));
                 }
             }
         }
-        let Some(((.., there, unit, to), after, host)) = options.into_iter().min_by_key(|it| it.0)
-        else {
+        let best = options.into_iter().min_by_key(|option| option.0);
+        let Some(((.., there, unit, to), after, host, demand, companions)) = best else {
             return Err(no_offer(own.len(), peers.len()));
         };
         let reason = format!(
             "{} is under {pressure}; the move leaves it at {after}% and {} at {there}%",
             me.name, host.name
         );
-        Ok(Offer { unit, to, demand: self.demand(cluster.units[unit].volume), reason })
+        Ok(Offer { unit, companions, to, demand, reason })
     }
+}
+
+/// What can move of the `free` units, each with whether it may leave part of its project behind.
+fn parties(cluster: &Cluster, free: &[usize]) -> Vec<(bool, Vec<usize>)> {
+    let mut all = Vec::new();
+    for &index in free {
+        let party = cluster.party(index);
+        if party[0] == index && party.iter().all(|other| free.contains(other)) {
+            all.push((false, party));
+        }
+        if cluster.units[index].project.is_some() {
+            all.push((true, vec![index]));
+        }
+    }
+    all
 }
 
 fn no_offer(units: usize, peers: usize) -> String {

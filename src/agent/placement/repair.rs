@@ -5,16 +5,20 @@
 //! grace period, because re-replication is expensive. If many nodes vanish together, none is
 //! replaced: this node's own link is the likely fault.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::mem::discriminant;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::model::{Availability, PlacementRules, VolumePolicy, Voters};
 
 use super::allocate::{Candidate, in_zone};
+use super::colocation::Colocation;
 use super::eligibility::{Host, Needs, Role, eligible};
+use super::instances::weight;
 use super::replicas::{emptier_of_two, emptiest, is_one_region, suitable};
 use super::voters::{MIN_VOTERS, choose_voters};
 
@@ -79,6 +83,8 @@ pub(crate) struct Limits {
     pub(crate) replacement: Option<(StoreId, StoreId)>,
     /// The masters of the other volumes of its set or ensemble, which its replicas avoid.
     pub(crate) siblings: Vec<StoreId>,
+    /// The project whose volumes keep their replicas on the same nodes.
+    pub(crate) project: Option<Arc<Colocation>>,
     /// Its master stays its only voter.
     pub(crate) votes_alone: bool,
 }
@@ -313,6 +319,7 @@ impl Mesh {
             .filter_map(|s| self.node(*s).map(|n| &n.candidate))
             .collect();
         let mut needs = Needs::new(limits.rules.clone(), volume.contained);
+        needs.project.clone_from(&limits.project);
         needs.storage.clone_from(&self.node(volume.master)?.candidate.storage);
         limits
             .siblings
@@ -333,6 +340,14 @@ impl Mesh {
         };
         let chosen = open.clone().find(is_favoured).or_else(|| {
             let equals = suitable(open, &needs, &holders);
+            // A project's volumes choose at the same time, and counts would lead them apart.
+            if let Some([first, _, ..]) =
+                limits.project.as_ref().map(|project| &project.volumes[..])
+            {
+                return equals
+                    .into_iter()
+                    .min_by_key(|host| weight(first.as_bytes(), host.store()));
+            }
             match limits.volume {
                 Some(id) => emptier_of_two(equals, id),
                 None => emptiest(equals),
@@ -342,7 +357,7 @@ impl Mesh {
     }
 
     /// Of these copies, the one to do without: one that is away, one that is not whole, one in a
-    /// region or zone with others, one beside a sibling, one that does not vote.
+    /// region or zone with others, one beside a sibling, one apart from its project, one that does not vote.
     fn most_dispensable(
         &self,
         volume: &Kept<'_>,
@@ -364,6 +379,7 @@ impl Mesh {
                 !whole,
                 crowd(s),
                 limits.siblings.contains(s),
+                Reverse(limits.project.as_ref().map(|project| project.held_by(*s))),
                 !volume.voters.contains(s),
                 *s,
             )

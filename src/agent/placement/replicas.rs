@@ -1,5 +1,7 @@
 //! Chooses the node for a volume's next replica, at its first placement and in repair. Pure.
 
+use std::cmp::Reverse;
+
 use flocker_base::VolumeId;
 
 use super::allocate::{Candidate, in_zone};
@@ -15,7 +17,7 @@ pub(super) fn is_one_region<'a>(nodes: impl Iterator<Item = &'a Candidate>) -> b
 }
 
 /// The eligible nodes that suit a further replica best: apart from the `holders` by region, then by
-/// zone, then by [`score`].
+/// zone, then by [`score`], then beside the replicas of the project's other volumes.
 pub(super) fn suitable<'a>(
     hosts: impl IntoIterator<Item = &'a Host>,
     needs: &Needs,
@@ -27,7 +29,8 @@ pub(super) fn suitable<'a>(
     };
     let rank = |it: &Host| {
         let in_region = holders.iter().filter(|holder| holder.region == it.candidate.region);
-        (in_region.count(), in_zone(&it.candidate, holders), score(it, needs))
+        let shared = needs.project.as_ref().map(|project| project.held_by(it.store()));
+        (in_region.count(), in_zone(&it.candidate, holders), score(it, needs), Reverse(shared))
     };
     let ranked: Vec<_> = hosts.into_iter().filter(is_open).map(|it| (rank(it), it)).collect();
     let best = ranked.iter().map(|(rank, _)| rank).min();

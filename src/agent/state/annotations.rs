@@ -111,6 +111,8 @@ table! {
     /// How often an operator has set or removed a project's secret.
     SECRET_GENERATION: "secret-generation/" SecretName => u64, TEXT, IGNORED;
     SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
+    /// Present while the project's single instances share a node.
+    TOGETHER: "together/" Name => (), JSON, "the project stays together";
     /// The revision whose check failed at its start, in little-endian order.
     UNHEALTHY: "unhealthy/" ServiceId => [u8; 8], BYTES, IGNORED;
 }

@@ -4,6 +4,7 @@
 use flocker_base::{Epoch, StoreId};
 
 use super::reconcile::{CampaignReason, Lease, ObservedState, Released, Step, next_step};
+pub use crate::agent::placement::succession::Distance;
 use crate::agent::takeover::policy_allows;
 
 /// The epoch under which this node is to take the volume over once its voters give up a master that seems dead.
@@ -45,17 +46,6 @@ pub(crate) fn reason_to_campaign(observed: &ObservedState<'_>) -> Option<Campaig
         return Some(if born { CampaignReason::Mine } else { CampaignReason::Birth });
     }
     (observed.master_silent && by_itself).then_some(CampaignReason::MasterSilent)
-}
-
-/// How far a node is from a volume's last master.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Distance {
-    /// In the same zone.
-    Zone,
-    /// In the same region.
-    Region,
-    /// Further.
-    Far,
 }
 
 /// The order in which a volume's other replicas start to campaign when its master is silent: the nearest to

@@ -12,6 +12,7 @@ use crate::agent::context::Context;
 use crate::agent::context::error::of_map;
 use crate::agent::context::placement::takeover_order;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::succession;
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::state::ensembles;
 use crate::agent::state::masters::Masters;
@@ -32,11 +33,17 @@ pub(crate) fn freshest_first(cx: &Context, volume: VolumeId, stores: &mut [Store
     stores.sort_by_cached_key(|store| Reverse(acked(cx, volume, *store)));
 }
 
-/// Puts the best successor first: by marks and placement rules, then by freshness.
+/// Puts the best successor first: by marks and placement rules, then by freshness. The planned one counts
+/// as the freshest if it lacks only the snapshot that may be on its way.
 pub(crate) fn best_first(cx: &Context, volume: VolumeId, stores: &mut [StoreId]) {
     freshest_first(cx, volume, stores);
     let order = takeover_order(cx, volume);
-    stores.sort_by_cached_key(|store| order(*store));
+    let newest = stores.first().and_then(|store| acked(cx, volume, *store));
+    let planned = succession::successor(cx, volume, cx.me).filter(|store| {
+        acked(cx, volume, *store).map(|head| Head::new(head.epoch, head.seq.0.saturating_add(1)))
+            >= newest
+    });
+    stores.sort_by_cached_key(|store| (order(*store), Some(*store) != planned));
 }
 
 /// Gives the volume to the first of these that has all of it in time, and waits until that leads it.

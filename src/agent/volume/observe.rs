@@ -4,11 +4,12 @@ use flocker_base::{Epoch, StoreId};
 use flocker_gossip::lease::LeaseView;
 use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 
-use super::failover::{Distance, rank_by};
+use super::failover::rank_by;
 use super::reconcile::{Lease, LocalCopy, ObservedState, Released, RunningInstance, Tries};
 use crate::agent::context::Context;
 use crate::agent::context::placement::takeover_order;
 use crate::agent::context::replicas::{has_failover_candidate, replica_nodes};
+use crate::agent::context::succession::{distance, successor};
 use crate::agent::context::takeover::campaigns_last;
 use crate::agent::state::ensembles;
 
@@ -44,6 +45,8 @@ pub(crate) fn observe<'a>(
         _ => Released::No,
     };
     let (released, tries) = as_member(cx, spec, placement, vote, (released, tries));
+    let master_silent = is_silent(cx.me, cx.is_live(last_master), vote);
+    let is_vacant = master_silent || released == Released::ToAnyone;
     ObservedState {
         me: cx.me,
         now: cx.now(),
@@ -57,7 +60,7 @@ pub(crate) fn observe<'a>(
         },
         others_epoch: cx.masters.another(spec.id, cx.me),
         in_masters_region: home.as_ref() == Some(&cx.region),
-        master_silent: is_silent(cx.me, cx.is_live(last_master), vote),
+        master_silent,
         master_suspected: cx.is_suspected(last_master) && can_elect(cx, lease),
         released,
         voters: lease.map(|l| &l.config),
@@ -76,7 +79,7 @@ pub(crate) fn observe<'a>(
         tries,
         others_can: has_failover_candidate(cx, spec, placement),
         can_run: service.is_none_or(|s| cx.docker.can_run(s)),
-        rank: rank(cx, spec, last_master, replicas)
+        rank: rank(cx, spec, last_master, replicas, is_vacant)
             .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
     }
 }
@@ -117,13 +120,20 @@ fn as_member(
     }
 }
 
-/// Marks and placement rules order the replicas first, and distance orders those that are equal.
-fn rank(cx: &Context, spec: &VolumeSpec, last_master: StoreId, replicas: &[StoreId]) -> u32 {
+/// Marks and placement rules order the replicas first, then distance. The planned successor goes before its equals.
+fn rank(
+    cx: &Context,
+    spec: &VolumeSpec,
+    last_master: StoreId,
+    replicas: &[StoreId],
+    is_vacant: bool,
+) -> u32 {
     if last_master == cx.me {
         return 0;
     }
     let order = takeover_order(cx, spec.id);
-    let order = |it| (order(it), distance(cx, it, last_master));
+    let first = is_vacant.then(|| successor(cx, spec.id, last_master)).flatten();
+    let order = |node| (order(node), distance(cx, node, last_master), Some(node) != first);
     rank_by(cx.me, last_master, replicas, order, |it| cx.is_live(it))
 }
 
@@ -133,15 +143,6 @@ fn can_elect(cx: &Context, lease: Option<&LeaseView>) -> bool {
         let members = lease.config.members().into_iter();
         lease.config.is_quorum(&members.filter(|store| cx.is_live(*store)).collect())
     })
-}
-
-fn distance(cx: &Context, from: StoreId, to: StoreId) -> Distance {
-    let region = cx.region_of(to);
-    if region.is_none() || cx.region_of(from) != region {
-        return Distance::Far;
-    }
-    let zone = cx.zone_of(to);
-    if zone.is_some() && cx.zone_of(from) == zone { Distance::Zone } else { Distance::Region }
 }
 
 /// What this node knows of the volume as one of its voters. What it promised when it was one says

@@ -25,8 +25,9 @@ mod scheduler;
 #[cfg(test)]
 mod tests;
 
-use super::{members, services, staging};
-use crate::agent::context::placement::{hosts, needs_of};
+use super::{log_directory, members, services, staging};
+use crate::agent::context::colocation;
+use crate::agent::context::placement::hosts;
 use crate::agent::context::{Context, lookup};
 use crate::agent::placement::instances::{Site, spread};
 use crate::agent::service::{bundles, images, progress, stateless};
@@ -132,7 +133,9 @@ pub(crate) fn node_for(cx: &Context, service: &ServiceSpec) -> Result<StoreId, A
             .into_iter()
             .filter(|host| host.obstacle.is_none() && !host.candidate.witness);
         let sites: Vec<_> = live.map(Site::new).collect();
-        spread(service.id, 1, needs_of(&cx.map_view(), service), &sites).into_keys().next()
+        spread(service.id, 1, colocation::all(cx).needs(&cx.map_view(), service), &sites)
+            .into_keys()
+            .next()
     };
     stateless::nodes_of(cx, service.id).first().copied().or_else(eligible).ok_or_else(|| {
         ApiError::new(ErrorCode::CannotPlace, format!("no node can run {}", service.name))
@@ -263,6 +266,7 @@ impl Slot {
             return Err(ApiError::new(ErrorCode::Busy, text));
         };
         members::prepare(cx, spec, &self.service, &root).await.map_err(failed)?;
+        log_directory::reconcile(cx, spec).await.map_err(failed)?;
         Ok(root)
     }
 

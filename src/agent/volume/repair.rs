@@ -13,11 +13,11 @@ use flocker_gossip::model::{Failover, Placement, PlacementRules, PlacementState,
 use flocker_replicate::ReplicaProgress;
 
 use super::announce;
-use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::nodes::nodes;
 use crate::agent::context::placement::{host, replica_counts, sibling_masters, volume_rules};
 use crate::agent::context::takeover::peer_can_take_over;
+use crate::agent::context::{Context, colocation};
 use crate::agent::placement::eligibility::Host;
 use crate::agent::placement::repair::{Due, Kept, Limits, Mesh, Repair};
 use crate::agent::state::balance::Replacement;
@@ -141,7 +141,9 @@ impl RepairPlanner {
         let replacement = seen.replacement.map(|it| (it.from, it.to));
         let siblings = sibling_masters(&cx.map_view(), spec.id);
         let rules = seen.rules.clone();
-        let limits = Limits { volume: Some(spec.id), rules, replacement, siblings, votes_alone };
+        let project = colocation::all(cx).of_volume(spec.id).cloned();
+        let limits =
+            Limits { volume: Some(spec.id), rules, replacement, siblings, project, votes_alone };
         let Some((change, due)) = mesh.next_change(&kept, &limits) else {
             self.wanted.remove(&spec.id);
             let wanted = usize::from(seen.wanted.0) + usize::from(seen.wanted.1) + 1;

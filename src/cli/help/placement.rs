@@ -22,7 +22,8 @@ cordoned node still takes over in a failover if no other node can. 'flocker node
 the mark.";
 
 pub(in crate::cli) const REBALANCE: &str = "\
-Moves services with volumes to their preferred nodes, and spreads them evenly across the nodes of \
+Moves services with volumes to their preferred nodes, brings each project's single instances \
+together unless its file says 'placement: spread', and spreads projects evenly across the nodes of \
 each region. Moves run one at a time, and each is listed with its reason.
 
 With --mode, only sets how a node reacts to sustained CPU, memory or I/O pressure: do nothing (off), \

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flocker::api::{Liveness, Problem, ProblemKind, ServiceState, Status, VolumeState};
 use flocker_replicate::Backend as _;
 
-use super::Check;
+use super::{Check, together};
 use crate::cluster::{self, within};
 use crate::faults::{POWER_LOSS, PROBE};
 use crate::history::{Effect, history};
@@ -18,7 +18,8 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(90);
 /// Members are updated one at a time, and all serve in between.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(40);
 /// These stay in status after their cause has ended, and do not concern failover.
-const PAST: [ProblemKind; 8] = [
+const PAST: [ProblemKind; 9] = [
+    ProblemKind::LogDirectory,
     ProblemKind::ReleaseSuperseded,
     ProblemKind::BackupInconsistent,
     ProblemKind::UnreplicatedWrites,
@@ -180,7 +181,7 @@ pub(crate) async fn one_release(project: &'static str) {
 }
 
 /// Kills a node, and waits for what status has said would survive that.
-pub(crate) async fn probe_failover(status: &Status) {
+pub(crate) async fn probe_failover(status: &Status, stays_together: bool) {
     let can_fail_over =
         |name| status.volumes.iter().any(|volume| volume.name == name && volume.can_fail_over);
     let running = status.services.iter().filter(|service| service.state == ServiceState::Running);
@@ -193,10 +194,17 @@ pub(crate) async fn probe_failover(status: &Status) {
         });
         down.map_or(Ok(()), |service| Err(format!("{} did not fail over", service.name)))
     };
-    let victim = pick(members(status));
-    if let Err(why) =
-        POWER_LOSS.named(PROBE).during(victim, within(FAILOVER_LIMIT, have_returned)).await
-    {
+    let mut victims = members(status);
+    victims.retain(|machine| !stays_together || together::nodes().contains(&machine.index));
+    let victim = pick(victims);
+    let outage = async {
+        let returned = within(FAILOVER_LIMIT, have_returned).await;
+        if stays_together && returned.is_ok() {
+            together::verify(1).await;
+        }
+        returned
+    };
+    if let Err(why) = POWER_LOSS.named(PROBE).during(victim, outage).await {
         history().violate(Check::FailoverAsPromised, "", why);
     }
 }

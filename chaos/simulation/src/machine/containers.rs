@@ -103,6 +103,9 @@ impl Container {
     }
 
     fn write(&mut self) {
+        if self.service.name == "db" && fs::create_dir(self.data().join("wal")).is_ok() {
+            fs::write(self.data().join("wal/segment"), "log").ok();
+        }
         let file = self.data().join(self.service.name);
         let previous = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
         let Launch { volume, epoch, .. } = *self.launch;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::faults::{self, Fault};
 use crate::operations::catalog::{self, DISRUPTIVE, EMERGENCY, FROM_REPLICA, Operation, QUIET};
-use crate::projects::{PAIR, SHOP, STORE};
+use crate::projects::{PAIR, SHOP, STORE, Variant};
 use crate::random::{pick, seconds, within};
 
 /// One in so many seeds has a long outage.
@@ -13,6 +13,7 @@ const OUTAGE_EVERY: u64 = 8;
 pub(super) struct Plan {
     pub(super) nodes: usize,
     pub(super) projects: &'static [&'static str],
+    pub(super) variant: Variant,
     pub(super) operators: usize,
     pub(super) operations: Vec<&'static Operation>,
     /// If there are any, a node is gone for long, and an operator uses these.
@@ -75,6 +76,11 @@ impl Plan {
                 1..5 => &[SHOP],
                 5..7 => &[PAIR],
                 _ => &[STORE],
+            },
+            variant: Variant {
+                // Seeds with an outage alternate too.
+                is_together: (seed + seed / OUTAGE_EVERY).is_multiple_of(2),
+                has_log: seed.is_multiple_of(3) && !names.contains(&"storage change"),
             },
             operators: if operations.is_empty() { 0 } else { pick([1, 2, 3, 3, 4]) },
             fault_lanes: if faults.is_empty() || !emergency.is_empty() {

@@ -1,4 +1,4 @@
-//! `deploy.placement`.
+//! `deploy.placement`, and the project's `x-flocker.placement`.
 
 use std::str::FromStr;
 
@@ -23,6 +23,24 @@ const ALWAYS_MET: [&str; 6] = [
     "node.platform.os==linux",
     "node.platform.os!=windows",
 ];
+
+/// Reads the top-level `x-flocker`. It may hold other keys: files have always been free to keep a YAML anchor there.
+pub(super) fn is_spread(own: &Node, log: &mut Log) -> bool {
+    let mut fields = Section::open(own.clone(), "x-flocker", log);
+    let choice = fields.choice("placement", &[("together", false), ("spread", true)], log);
+    for entry in fields.unread().entries() {
+        let key = read::shown(&entry.key);
+        if strsim::osa_distance(&key, "placement") <= 2 {
+            log.refuse(
+                entry.line,
+                "x-flocker",
+                format!("unknown key '{key}'"),
+                "did you mean 'placement'?",
+            );
+        }
+    }
+    choice.unwrap_or(false)
+}
 
 pub(super) fn read(mut fields: Section, reserves: Resources, log: &mut Log) -> PlacementRules {
     let mut rules = PlacementRules { reserves, ..PlacementRules::default() };

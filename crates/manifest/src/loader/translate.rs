@@ -46,6 +46,7 @@ pub(super) struct Definitions {
     pub(super) disabled: BTreeSet<String>,
     /// Those of them that are in an active profile, but have no instances.
     pub(super) scaled_to_zero: BTreeSet<String>,
+    pub(super) is_spread: bool,
 }
 
 impl Definitions {
@@ -67,6 +68,9 @@ impl Definitions {
         let (networks, secrets) =
             (section("networks", MAX_RECORDS), section("secrets", secrets::MAX_SECRETS));
         let configs = section("configs", MAX_RECORDS);
+        // Taking the key would make an extension such as `x-docker` count as its misspelling.
+        let is_spread =
+            top.peek("x-flocker").is_some_and(|own| super::placement::is_spread(own, log));
         top.finish(log);
         let (mut disabled, mut scaled_to_zero) = (BTreeSet::new(), BTreeSet::new());
         for entry in services.entries() {
@@ -98,7 +102,7 @@ impl Definitions {
             };
             log.refuse(services.line, "services", "there is no service to deploy", hint);
         }
-        Self { services, volumes, configs, networks, secrets, disabled, scaled_to_zero }
+        Self { services, volumes, configs, networks, secrets, disabled, scaled_to_zero, is_spread }
     }
 
     /// The volumes or secrets that only services of inactive profiles use.

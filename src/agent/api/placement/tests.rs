@@ -3,6 +3,8 @@
 use flocker_base::BootTime;
 use flocker_base::sync::locked;
 
+mod colocation;
+
 use super::*;
 use crate::agent::context::placement::last_move;
 use crate::agent::migration::shedding;
@@ -224,7 +226,8 @@ async fn a_node_under_pressure_advises_a_move_and_in_auto_mode_makes_it() {
 async fn services_are_placed_near_and_apart_and_instances_follow_a_move() {
     let file = |rule: &str| {
         format!(
-            "services:
+            "x-flocker: {{placement: spread}}
+services:
   a: {{image: db, volumes: ['a:/data'], deploy: {{placement: {{x-flocker: {{near: [db]}}}}}}}}
   db: {{image: db, expose: [1], volumes: ['db:/data']}}
   web: {{image: web, expose: [1], deploy: {{placement: {{x-flocker: {{near: [db]}}}}}}}}
@@ -265,7 +268,8 @@ async fn a_project_stays_in_one_region_and_its_instances_follow_its_data() {
     let volume = "{x-flocker: {replicas: 0, remote-replicas: 1}}";
     cluster
         .up(&format!(
-            "services:
+            "x-flocker: {{placement: spread}}
+services:
   a: {{image: db, volumes: ['a:/data']}}
   db: {{image: db, volumes: ['db:/data'], deploy: {{placement: {{x-flocker: {{prefer: [node.region == ap]}}}}}}}}
   side: {{image: db, volumes: ['db:/data']}}

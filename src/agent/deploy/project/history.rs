@@ -35,6 +35,9 @@ pub(crate) struct History {
     /// The mark of a copy's services. It outlasts them, as their data does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) isolation: Option<Mark>,
+    /// Whether the file says `placement: spread`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_spread: bool,
     /// Whether this is the history of a new clone's source.
     #[serde(skip)]
     pub(crate) is_inherited: bool,

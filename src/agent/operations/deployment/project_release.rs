@@ -39,7 +39,12 @@ impl Deployed {
         op: &Operation,
     ) -> Result<DeployReply, ApiError> {
         let view = cx.map_view();
-        let (plan, existing) = services::plan_records(cx, &self.deployment, &self.rules)?;
+        let (plan, existing) = services::plan_records(
+            cx,
+            &self.deployment,
+            &self.rules,
+            Some((&self.record, &self.history)),
+        )?;
         let (secrets, changes) = secrets::deployed(cx, &self.deployment)?;
         let mut draft = self.draft(&view, &plan, &existing);
         let others = existing.services.values().filter(|other| !draft.wanted.has(other.id));

@@ -16,11 +16,11 @@ use super::spec_diff::{changes, of_updates};
 use super::{
     bundles, converge, existing, image_pins, project_clones, project_files, registry_logins, rules,
 };
-use crate::agent::context::Context;
 use crate::agent::context::capabilities::{self, Capability};
 use crate::agent::context::lookup::{remote_master, require_member};
 use crate::agent::context::nodes::old_node;
 use crate::agent::context::operation::{self, Operation};
+use crate::agent::context::{Context, colocation};
 use crate::agent::deploy::project::cloning::{self, Cloning};
 use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::MountChange;
@@ -35,6 +35,7 @@ use crate::agent::state;
 use crate::agent::state::annotations::PROJECT;
 use crate::agent::state::lifecycle::{named, schedule};
 use crate::agent::state::operation_records::{Kind, Subject};
+use crate::agent::volume::log_directory;
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, DeployReply, ErrorCode, FieldChange,
     PlanReply, PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
@@ -171,9 +172,17 @@ impl<'a> Setting<'a> {
             capabilities::require(cx, Capability::VolumeChanges)?;
         }
         crate::agent::volume::storage::check(cx, deployment)?;
+        log_directory::check(cx, deployment)?;
         warnings.extend(self.cloning.warnings.iter().chain(&self.warning).cloned());
+        if log_directory::is_available(cx) {
+            resolution.resolved.notes.extend_from_slice(&resolution.log_advice);
+        }
         let known = || self.history.as_ref()?.directory.clone();
         resolution.history.directory = self.directory.map(str::to_owned).or_else(known);
+        resolution.history.is_spread = request.project.is_spread();
+        let change =
+            rules::colocation_change(cx, (&resolution.resolved.record, &resolution.history));
+        resolution.resolved.notes.extend(change);
         crate::agent::operations::isolation::for_deployment(cx, &request.project, &mut resolution)?;
         Ok(resolution)
     }
@@ -244,9 +253,9 @@ async fn prepare(
     let setting = Setting::new(cx, &mut trial, origin.directory)?;
     project_clones::snapshots(cx, request, &setting.cloning).await?;
     registry_logins::check(&request.logins)?;
-    let trial = setting.resolve(cx, &trial, &images)?.resolved;
+    let Resolution { resolved: trial, history, .. } = setting.resolve(cx, &trial, &images)?;
     let rules = rules(&request.project, &trial.record, &trial.deployment)?;
-    services::plan(cx, &trial.deployment, &rules)?;
+    services::plan(cx, &trial.deployment, &rules, Some((&trial.record, &history)))?;
     bundles::check(cx, &mut request.project.storage)?;
     match cx.fetches.fetch(cx, &request.project.deployment, &request.logins).await {
         Ok(images) => {
@@ -294,7 +303,7 @@ async fn deploy_with(
     let setting = Setting::new(cx, request, directory)?;
     let (mesh, last) = (&setting.mesh, setting.history.as_ref());
     let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
-    let Resolution { resolved, mut history, mounts } = setting.resolve(cx, request, images)?;
+    let Resolution { resolved, mut history, mounts, .. } = setting.resolve(cx, request, images)?;
     let Resolved { record, mut deployment, orphans, mut warnings, mut notes } = resolved;
     let mounts = reported.unwrap_or(&mounts);
     history.checkouts = kept.checkouts;
@@ -320,7 +329,7 @@ async fn deploy_with(
     let policies = services.iter().map(|(key, name)| (name.clone(), policy(key))).collect();
     let others = other_changes(cx, &policies, &endpoints::network_changes(mesh, &record));
     let Some(op) = op else {
-        let mut reply = services::plan(cx, &deployment, &rules)?;
+        let mut reply = services::plan(cx, &deployment, &rules, Some((&record, &history)))?;
         add_fields(&mut reply, others);
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
@@ -459,13 +468,14 @@ pub(crate) async fn write(
 ) -> Result<(), ApiError> {
     let is_written = |map: &MapView| map.project(&record.name).is_some_and(|it| it.spec == *record);
     let known = state::projects::history(&cx.map_view(), &record.name);
+    let mark = history.and_then(|history| colocation::update(cx, (record, history)));
     let history = history.filter(|history| known.as_ref() != Some(*history));
-    if !is_written(&cx.map_view()) || history.is_some() {
+    if !is_written(&cx.map_view()) || history.is_some() || mark.is_some() {
         let history =
             history.map(|history| state::projects::store(&record.name, history)).transpose();
         let history = history.map_err(|error| ApiError::internal(error.to_string()))?;
-        let written =
-            cx.map.edit_annotated(&[Edit::PutProject(record.clone())], history.as_slice());
+        let annotations = Vec::from_iter(history.into_iter().chain(mark));
+        let written = cx.map.edit_annotated(&[Edit::PutProject(record.clone())], &annotations);
         written.map_err(|error| ApiError::internal(error.to_string()))?;
         cx.until_map(is_written).await;
     }

@@ -7,12 +7,14 @@ use flocker_gossip::map::Edit;
 use flocker_gossip::model::{PlacementRules, Resources, ServiceProgress, ServiceSpec};
 
 use crate::agent::context::Context;
+use crate::agent::context::colocation::{self, Deploying};
 use crate::agent::context::error::of_map;
 use crate::agent::context::nodes::old_node;
 use crate::agent::context::placement::{self, cluster, hosts, last_move, needs_of, rules_of};
 use crate::agent::deploy::placing::Placer;
 use crate::agent::deploy::project::unit;
 use crate::agent::placement::eligibility::{refusals, standing};
+use crate::agent::state::annotations::TOGETHER;
 use crate::api::{ApiError, ChangeKind, ChangedRecord, DeployReply, ErrorCode, FieldChange};
 use crate::manifest::Deployment;
 
@@ -42,6 +44,7 @@ pub(crate) fn placer(
     cx: &Context,
     deployment: &Deployment,
     rules: &Rules,
+    projects: &[Deploying<'_>],
 ) -> Result<Placer, ApiError> {
     for (name, rules) in rules {
         rules
@@ -70,7 +73,26 @@ pub(crate) fn placer(
         it.near.iter().chain(&it.apart).chain(&it.region_of).flat_map(move |other| [name, other])
     });
     let nodes = related.map(|it| (it.clone(), placement::nodes_of(&view, it))).collect();
-    Ok(Placer { hosts: hosts(cx, counts), rules: rules.clone(), changed, masters, nodes })
+    let hosts = hosts(cx, counts);
+    let mut placer =
+        Placer { hosts, rules: rules.clone(), changed, masters, nodes, projects: Vec::new() };
+    for (record, _) in projects.iter().filter(|project| colocation::is_wanted(cx, **project)) {
+        placer.keep_together(colocation::read(&view, record), record, deployment);
+    }
+    Ok(placer)
+}
+
+/// A note if the deployment changes whether an existing project is kept together.
+pub(crate) fn colocation_change(cx: &Context, project: Deploying<'_>) -> Option<String> {
+    let view = cx.map_view();
+    let name = &view.project(&project.0.name)?.name;
+    let is_wanted = colocation::is_wanted(cx, project);
+    let how = if is_wanted { "kept together" } else { "spread" };
+    (is_wanted != TOGETHER.contains(&view, name)).then(|| {
+        format!(
+            "project {name} is {how} from now on; its volumes move at the next 'flocker rebalance'"
+        )
+    })
 }
 
 /// A service whose rules a deployment changes.
@@ -178,6 +200,9 @@ pub(crate) fn explain(cx: &Context, service: &ServiceSpec) -> Vec<String> {
     let needs = unit.as_ref().map_or_else(|| needs_of(&view, service), |it| cluster.needs(it));
     if let Some(master) = unit.as_ref().and_then(|it| cluster.host(it.master)) {
         lines.push(standing(master, &cluster.hosts, &needs));
+    }
+    if let Some(project) = colocation::all(cx).of_service(service.id) {
+        lines.push(format!("shares a node with project {} where it can", project.name));
     }
     let others = cluster
         .hosts

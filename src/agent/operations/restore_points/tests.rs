@@ -13,6 +13,7 @@ use crate::engine::fake::Operation as EngineOperation;
 use crate::engine::{Engine as _, Hold};
 
 const FILE: &str = "\
+x-flocker: {placement: spread}
 services:
   db: {image: db, volumes: ['rows:/data']}
   web: {image: web, volumes: ['files:/data']}

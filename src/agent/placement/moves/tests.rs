@@ -1,5 +1,6 @@
 //! What a drain, a constraint and levelling move, and what they leave.
 
+use flocker_gossip::model::RebalanceMode;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -20,6 +21,7 @@ pub(crate) fn unit(number: u16, replicas: &[u8]) -> Unit {
         pinned: false,
         home: None,
         avoid: BTreeSet::new(),
+        project: None,
     }
 }
 
@@ -115,4 +117,68 @@ fn members_of_a_set_leave_drained_nodes_one_after_another() {
     let first = required(&mut cluster, 0);
     assert!(cluster.goes_first(1).is_none());
     assert_ne!(required(&mut cluster, 1), first);
+}
+
+/// Makes these units one project that is kept together.
+pub(crate) fn join(units: &mut [Unit]) {
+    let project = Arc::new(Colocation {
+        replicas: units.iter().flat_map(|unit| unit.replicas.clone()).collect(),
+        rules: crate::agent::placement::eligibility::combined(units.iter().map(|unit| &unit.rules)),
+        ..Colocation::new(units[0].name.clone())
+    });
+    for unit in units {
+        unit.project = Some(Arc::clone(&project));
+    }
+}
+
+fn reserving(memory: u64, unit: Unit) -> Unit {
+    Unit { rules: rules(json!({"reserves": {"memory": memory * GIB}})), ..unit }
+}
+
+#[test]
+fn a_drain_takes_a_project_to_a_node_with_room_for_all_of_it() {
+    let mut units = vec![reserving(3, unit(0, &[1, 2, 3])), reserving(3, unit(1, &[1, 2, 3]))];
+    join(&mut units);
+    let mut cluster = Cluster { hosts: vec![drained(1), host(2, "eu"), host(3, "eu")], units };
+    cluster.hosts[1].reserved.memory = 4 * GIB;
+    for index in 0..2 {
+        assert_eq!(required(&mut cluster, index), Ok(Some(store(3))));
+    }
+}
+
+#[test]
+fn a_project_gathers_as_far_as_rules_and_room_allow() {
+    let prefers = rules(json!({"prefer": ["node.hostname == n2"]}));
+    let mut units = vec![
+        Unit { pinned: true, ..unit(0, &[1]) },
+        Unit { rules: prefers, ..unit(1, &[2]) },
+        reserving(5, unit(2, &[3])),
+        reserving(5, unit(3, &[4])),
+    ];
+    join(&mut units);
+    let mut cluster = Cluster { hosts: (1..=4).map(|node| host(node, "eu")).collect(), units };
+    for host in &mut cluster.hosts[2..] {
+        host.reserved.memory = 5 * GIB;
+    }
+    let moves: Vec<_> = cluster.level().iter().map(|found| (found.unit, found.to)).collect();
+    assert_eq!(moves, [(2, store(2))]);
+    assert_eq!(cluster.level(), []);
+}
+
+proptest! {
+    #[test]
+    fn levelling_leaves_projects_whole_and_spread(
+        masters in prop::collection::vec(1u8..=3, 1..30), size in 1usize..4,
+    ) {
+        let mut units: Vec<_> = (0..).zip(&masters).map(|(number, master)| unit(number, &[*master])).collect();
+        units.chunks_mut(size).for_each(join);
+        let mut cluster = Cluster { hosts: (1..=5).map(|node| host(node, "eu")).collect(), units };
+        for found in cluster.level() {
+            prop_assert_eq!((found.from, found.to), (store(masters[found.unit]), cluster.units[found.unit].master));
+        }
+        prop_assert!(cluster.units.chunks(size).all(|own| own.iter().all(|unit| unit.master == own[0].master)));
+        let loads = || cluster.hosts.iter().map(|host| host.candidate.load);
+        prop_assert!(loads().max() <= loads().min().map(|least| least + size));
+        prop_assert_eq!(cluster.level(), []);
+    }
 }

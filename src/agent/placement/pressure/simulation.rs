@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::*;
 use crate::agent::placement::eligibility::tests::{GIB, host, store};
-use crate::agent::placement::moves::tests::unit;
+use crate::agent::placement::moves::tests::{join, unit};
 
 const STEP_SECONDS: u64 = 30;
 const CAPACITY: Utilization = Utilization { cpu_milli: 4000, memory: 8 * GIB, io_milli: 1000 };
@@ -153,7 +153,7 @@ impl World {
         let is_free = |it: &Unit| !is_resting(self.last[number(it).expect("small")].as_ref(), now);
         let offer =
             self.monitors[from].offer((&self.cluster, &self.cluster.hosts[from]), &peers, is_free);
-        let Offer { unit, to, demand, reason } = match offer {
+        let Offer { unit, to, demand, reason, .. } = match offer {
             Ok(offer) => offer,
             Err(why) => return self.refusals.push(why),
         };
@@ -332,4 +332,28 @@ fn budgets_and_limits_hold_with_stale_figures_and_partitions() {
     let loads: Vec<u64> = (0..seeds).flat_map(run).map(|it| it.load).collect();
     let (moves, highest) = (loads.len(), loads.iter().max().expect("a move was checked"));
     println!("{seeds} runs, {moves} moves; the busiest target was at {highest}%");
+}
+
+#[test]
+fn a_project_is_split_only_if_it_cannot_move_whole() {
+    let cpu = |cpu_milli| Utilization { cpu_milli, ..Utilization::default() };
+    let mut units = vec![unit(0, &[0, 1]), unit(1, &[0, 1])];
+    join(&mut units);
+    let cluster = Cluster { hosts: vec![host(0, "eu"), host(1, "eu")], units };
+    let mut monitor = Monitor::default();
+    for minute in 0..=5 {
+        monitor.observe(Sample {
+            at: BootTime::from_millis(minute * 60_000),
+            capacity: CAPACITY,
+            used: cpu(4000),
+            volumes: cluster.units.iter().map(|unit| (unit.volume, cpu(1250))).collect(),
+            ..Sample::default()
+        });
+    }
+    for (busy, companions) in [(0, vec![1]), (1000, vec![])] {
+        let peers = [(store(1), Headroom { capacity: CAPACITY, peak: cpu(busy) })].into();
+        let offer =
+            monitor.offer((&cluster, &cluster.hosts[0]), &peers, |_| true).expect("a move helps");
+        assert_eq!((offer.unit, offer.companions), (0, companions));
+    }
 }

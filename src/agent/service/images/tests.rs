@@ -199,7 +199,8 @@ async fn services_run_only_on_the_architecture_of_their_image_or_their_constrain
         .await;
     }
     cluster
-        .up("services:
+        .up("x-flocker: {placement: spread}
+services:
   web: {image: built, deploy: {replicas: 2}}
   one: {image: built, volumes: [/data]}
   two: {image: built, volumes: [/data]}

@@ -7,6 +7,7 @@ use crate::api::{Operations as _, ServiceState};
 use crate::engine::bundle;
 
 const FILE: &str = "
+x-flocker: {placement: spread}
 services:
   setup: {image: setup, volumes: ['certs:/out'], deploy: {mode: replicated-job}}
   db: {image: db, expose: [1], volumes: ['certs:/certs', 'data:/data']}

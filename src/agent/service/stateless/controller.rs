@@ -24,8 +24,8 @@ mod sites;
 use super::executor;
 use super::reconcile::{self, Act, Pace};
 use super::singleton::{self, Obstacle, Peer, is_singleton};
-use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::context::{Context, colocation};
 use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::Site;
 use crate::agent::rpc::StatelessReport;
@@ -68,6 +68,7 @@ struct Controller {
     /// The nodes that take instances, and what follows for each service.
     sites: Vec<Site>,
     rules: sites::Rules,
+    projects: sites::Projects,
     targets: HashMap<ServiceId, Target>,
     shown: HashMap<ServiceId, Vec<Place>>,
 }
@@ -100,6 +101,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         unable: HashMap::new(),
         sites: Vec::new(),
         rules: Vec::new(),
+        projects: sites::Projects::default(),
         targets: HashMap::new(),
         shown: HashMap::new(),
     };
@@ -183,6 +185,7 @@ impl Controller {
         let witness = view.node(&cx.me).is_some_and(|node| node.spec.witness);
         let leaves = cx.shutting_down.load(Ordering::Relaxed) || cx.removed.is_set();
         let members = cx.members.borrow().clone();
+        let together = colocation::all(cx);
         let mut state = locked(&cx.stateless.state);
         state.takes = !witness && !leaves;
         let mut sites = Vec::from_iter(state.takes.then(|| {
@@ -190,7 +193,7 @@ impl Controller {
             let runs =
                 state.own.values().filter(|it| !it.ends).map(|it| (it.service, it.definition, 1));
             let place = (cx.region.clone(), cx.zone.clone());
-            sites::site(cx, view, (cx.me, place, cx.docker.answers()), unable, runs)
+            sites::site(cx, view, &together, (cx.me, place, cx.docker.answers()), unable, runs)
         }));
         let mut all_spoke = true;
         let mut heard = BTreeSet::from([cx.me]);
@@ -206,17 +209,21 @@ impl Controller {
                     let facts = &member.facts;
                     let node = (*store, (facts.region.clone(), facts.zone.clone()), facts.docker);
                     let runs = report.runs.iter().map(|it| (it.service, it.definition, it.all));
-                    let site = || sites::site(cx, view, node, report.unable.clone(), runs);
+                    let site =
+                        || sites::site(cx, view, &together, node, report.unable.clone(), runs);
                     sites.extend(report.takes.then(site));
                 }
             }
         }
         drop(state);
         let rules = sites::rules(view);
-        if sites != self.sites || rules != self.rules {
-            (self.sites, self.rules) = (sites, rules);
+        let projects = sites::Projects::new(cx, together, &sites);
+        if sites != self.sites || rules != self.rules || projects != self.projects {
             self.targets.clear();
         }
+        self.sites = sites;
+        self.rules = rules;
+        self.projects = projects;
         let mut nodes = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
         let has_others = view.nodes().count() > 1;
         let began = now.saturating_since(cx.started) >= REPORT_TIMEOUT;
@@ -236,7 +243,7 @@ impl Controller {
         if let Some(known) = known.filter(is_same) {
             return (known.definition, Arc::clone(&known.counts));
         }
-        let counts = Arc::new(sites::shares(&view, spec, &self.sites));
+        let counts = Arc::new(sites::shares(&view, &self.projects, spec, &self.sites));
         let definition = state::stateless::definition(&view, spec);
         if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
             // That the former one failed says nothing of this one.

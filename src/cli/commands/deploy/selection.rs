@@ -109,7 +109,7 @@ pub(super) fn keep(
     storage.volumes_from.retain(|name, _| kept.contains(name));
     project.endpoints.retain(|name, _| kept.contains(name));
     project.updates.retain(|name, _| kept.contains(name));
-    project.placement.retain(|name, _| kept.contains(name));
+    project.placement.retain(|name, _| !project.disabled_services.contains(name));
     builds.retain(|build| {
         drafts.iter().filter_map(|draft| draft.engine.container()).any(|one| one.image == build.tag)
     });

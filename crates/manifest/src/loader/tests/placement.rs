@@ -40,3 +40,22 @@ fn malformed_and_contradictory_rules_are_errors() {
         assert!(errors.iter().any(|it| it.contains(expected)), "{errors:?}");
     }
 }
+
+#[test]
+fn one_top_level_key_spreads_a_project() {
+    let load =
+        |own: &str| one(&format!("x-docker: 1\nx-flocker: {own}\nservices: {{a: {{image: a}}}}\n"));
+    for (own, expected) in [
+        ("{placement: spread}", true),
+        ("{placement: together}", false),
+        ("&shared {replicas: 2}", false),
+    ] {
+        assert_eq!(load(own).expect(own).0.is_spread(), expected, "{own}");
+    }
+    for (own, expected) in
+        [("{placement: apart}", "spread"), ("{placment: spread}", "did you mean")]
+    {
+        let errors = load(own).expect_err(own);
+        assert!(errors.iter().any(|error| error.contains(expected)), "{errors:?}");
+    }
+}

@@ -21,7 +21,10 @@ fn file(version: &str, services: &[&str]) -> String {
         let mount = if name.starts_with("db") { "volumes: ['data:/data']" } else { "" };
         format!("  {name}: {{image: app, expose: [1], environment: {{V: '{version}'}}, {mount}}}\n")
     };
-    format!("volumes: {{data: }}\nservices:\n{}", String::from_iter(services.iter().map(service)))
+    format!(
+        "x-flocker: {{placement: spread}}\nvolumes: {{data: }}\nservices:\n{}",
+        String::from_iter(services.iter().map(service))
+    )
 }
 
 fn request(file: &str) -> ProjectRequest {

@@ -311,7 +311,8 @@ fn an_unreadable_label_is_a_problem_that_starts_no_job_and_keeps_what_can_be_rea
 fn project(seconds: u64, web: &str) -> String {
     let grace = format!("stop_grace_period: {seconds}s");
     format!(
-        "services:
+        "x-flocker: {{placement: spread}}
+services:
   db: {{image: db, expose: [1], volumes: ['data:/data'], x-flocker: {{member-of: db}},
     deploy: {{replicas: 3, update_config: {{delay: {seconds}s, monitor: {seconds}s}}}}}}
   files: {{image: files, expose: [1], volumes: [/data], {grace}}}

@@ -138,14 +138,14 @@ impl Coordinator {
                 }
             }
         };
-        let Resolution { resolved, mut history, mut mounts } =
+        let Resolution { resolved, mut history, mut mounts, .. } =
             projects::preview(&cx, request.clone(), Some(&directory), &images)?;
         project_images::require(&cx, &resolved.deployment, &images)?;
         let mut rules = rules(&request.project, &resolved.record, &resolved.deployment)?;
         if rules::has_regions(&cx) {
             prefer_one_region(&mut rules, &resolved.deployment);
         }
-        services::plan(&cx, &resolved.deployment, &rules)?;
+        services::plan(&cx, &resolved.deployment, &rules, Some((&resolved.record, &history)))?;
         let sources =
             Sources { project: original, resolved: &resolved, images: &images, machine, local };
         let (copies, warnings) = sources.plan(request.adopt == Some(true))?;
@@ -190,8 +190,9 @@ impl Coordinator {
     ) -> Result<(), ApiError> {
         let (cx, Resolved { record, deployment, .. }) = (&self.cx, &prepared.resolved);
         let _names = lock_names(cx).await?;
-        let (existing, mut placer) =
-            (existing(cx), rules::placer(cx, deployment, &prepared.rules)?);
+        let existing = existing(cx);
+        let mut placer =
+            rules::placer(cx, deployment, &prepared.rules, &[(record, &prepared.history)])?;
         let is_elsewhere = |store| machine.is_some_and(|machine| machine.site != Site::Node(store));
         let lead = placer.hosts.iter().map(|host| host.candidate.load).max().unwrap_or(0);
         for host in placer.hosts.iter_mut().filter(|host| is_elsewhere(host.store())) {

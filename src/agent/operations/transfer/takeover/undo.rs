@@ -134,7 +134,7 @@ impl Coordinator {
                 .map
                 .edit_annotated(
                     &[Edit::DeleteProject(project.clone())],
-                    &[state::projects::forget(project)],
+                    &state::projects::forget(project),
                 )
                 .map_err(|error| of_map(&error))?;
             self.cx.until_map(|map| map.project(project).is_none()).await;

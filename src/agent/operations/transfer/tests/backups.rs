@@ -16,6 +16,7 @@ mod points;
 
 const KEY: &str = "a-recovery-key-only-for-tests";
 const SHOP: &str = "\
+x-flocker: {placement: spread}
 services:
   db:
     image: db

@@ -2,15 +2,16 @@
 //! marks, and the services' rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Availability, PlacementRules, Resources, ServiceSpec};
 
 use crate::agent::context::Context;
-use crate::agent::context::placement::{
-    host, needs_of, nodes_of, region_of, reserve, ruled, rules_of,
-};
+use crate::agent::context::colocation::Colocations;
+use crate::agent::context::placement::{host, nodes_of, region_of, reserve, ruled, rules_of};
+use crate::agent::context::succession::successor;
 use crate::agent::placement::allocate::Candidate;
 use crate::agent::placement::instances::{self, Site};
 use crate::agent::service::stateless::singleton::is_singleton;
@@ -42,10 +43,35 @@ pub(super) fn rules(view: &MapView) -> Rules {
     ruled(view).map(entry).chain(exclusions).collect()
 }
 
+/// The projects that are kept together. Shares are computed again when this changes.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Projects {
+    all: Arc<Colocations>,
+    /// Where the volumes of those on a lost or drained node are expected to go.
+    successors: BTreeMap<Name, StoreId>,
+}
+
+impl Projects {
+    pub(super) fn new(cx: &Context, all: Arc<Colocations>, sites: &[Site]) -> Self {
+        let staying = sites.iter().filter(|site| site.host.availability < Availability::Drained);
+        let staying: BTreeSet<StoreId> = staying.map(|site| site.host.store()).collect();
+        let followed = all.projects.iter().filter(|project| !project.followers.is_empty());
+        let successors = followed
+            .filter_map(|project| {
+                let (volume, master) =
+                    project.anchor().filter(|(_, master)| !staying.contains(master))?;
+                Some((project.name.clone(), successor(cx, volume, master)?))
+            })
+            .collect();
+        Self { all, successors }
+    }
+}
+
 /// `runs` are the node's instances by definition. They are kept only where they matter, since they change often.
 pub(super) fn site(
     cx: &Context,
     view: &MapView,
+    projects: &Colocations,
     (store, (region, zone), docker): (StoreId, (Name, Option<Name>), bool),
     unable: Vec<ServiceId>,
     runs: impl Iterator<Item = (ServiceId, u64, u16)>,
@@ -54,10 +80,12 @@ pub(super) fn site(
     let mut site = Site { unable, ..Site::new(host(cx, view, node)) };
     let mut sums: BTreeMap<(ServiceId, u64), u16> = BTreeMap::new();
     for (service, definition, count) in runs {
+        let follows =
+            projects.of_service(service).is_some_and(|project| !project.volumes.is_empty());
         if let Some(spec) = view.service(&service).map(|listed| &listed.spec)
             && spec.engine.container().is_some()
             && (!docker
-                || (is_singleton(view, spec) && rules_of(view, spec).is_none())
+                || (!follows && is_singleton(view, spec) && rules_of(view, spec).is_none())
                 || local_data::path(view, service, store).is_some())
             && definition == stateless::definition(view, spec)
         {
@@ -65,7 +93,8 @@ pub(super) fn site(
             *anchored = anchored.saturating_add(count);
         }
         let rules = view.progress(&service).and_then(|it| it.spec.rules.as_ref());
-        if site.host.availability == Availability::Cordoned
+        if follows
+            || site.host.availability == Availability::Cordoned
             || rules.is_some_and(|it| site.host.meets(it).is_err())
         {
             let sum = sums.entry((service, definition)).or_default();
@@ -84,14 +113,17 @@ pub(super) fn site(
 
 pub(super) fn shares(
     view: &MapView,
+    projects: &Projects,
     service: &ServiceSpec,
     sites: &[Site],
 ) -> BTreeMap<StoreId, u16> {
-    let needs = needs_of(view, service);
+    let mut needs = projects.all.needs(view, service);
+    needs.successor =
+        needs.project.as_ref().and_then(|project| projects.successors.get(&project.name).copied());
     if needs.rules.reserves == Resources::default() {
         return instances::shares(service, needs, sites);
     }
     let mut sites = sites.to_vec();
-    reserve(view, &mut sites, |_| true, Some(service));
+    reserve(view, &projects.all, &mut sites, |_| true, Some(service));
     instances::shares(service, needs, &sites)
 }

@@ -73,7 +73,7 @@ async fn a_job_runs_once_for_each_deployment_and_a_failed_one_holds_back_the_upd
     for volumes in ["", "volumes: ['v:/v']"] {
         let file = |version: u8| {
             format!(
-                "services:\n  db: {{image: db, expose: [1], {volumes}}}\n  \
+                "x-flocker: {{placement: spread}}\nservices:\n  db: {{image: db, expose: [1], {volumes}}}\n  \
                  job: {{image: job, depends_on: {{db: {{condition: service_healthy}}}}, {volumes}}}\n  \
                  web: {{image: 'web:{version}', expose: [1], depends_on: {{job: {{condition: service_completed_successfully}}}}, {volumes}}}\n\
                  volumes: {{v: }}"
@@ -177,7 +177,7 @@ async fn deployed_files_are_checked_and_copied_between_nodes() {
 #[tokio::test]
 async fn a_service_in_anothers_network_runs_beside_it_and_restarts_with_it() {
     let cluster = TestCluster::with_containers(3).await;
-    cluster.up("services: {vpn: {image: v}, app: {image: a, network_mode: 'service:vpn'}}").await;
+    cluster.up("x-flocker: {placement: spread}\nservices: {vpn: {image: v}, app: {image: a, network_mode: 'service:vpn'}}").await;
     let ((node, app), (other, vpn)) = (cluster.running("app").await, cluster.running("vpn").await);
     assert_eq!((node.cx.me, app.volume), (other.cx.me, vpn.volume));
     node.engine.crash(vpn.service);

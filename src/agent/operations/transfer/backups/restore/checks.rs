@@ -24,7 +24,13 @@ pub(super) fn make_plan(cx: &Context, task: &Task) -> Result<Plan, ApiError> {
     let ruled = saved.services.iter().filter(|service| !service.rules.is_empty());
     let rules: rules::Rules =
         ruled.map(|service| (unit(&service.spec).clone(), service.rules.clone())).collect();
-    let placer = rules::placer(cx, &Deployment { services, ..Deployment::default() }, &rules)?;
+    let projects: Vec<_> = saved
+        .projects
+        .iter()
+        .filter_map(|project| Some((&project.spec, project.history.as_ref()?)))
+        .collect();
+    let placer =
+        rules::placer(cx, &Deployment { services, ..Deployment::default() }, &rules, &projects)?;
     let ids = current.volumes.iter().map(|volume| volume.id);
     let progress = |id| BACKUP_RESTORE.get(&view, &id).unwrap_or(Some(None));
     let unfinished = ids.filter_map(|id| Some((id, progress(id)?))).collect();

@@ -131,7 +131,8 @@ async fn a_restore_point_outlives_the_connection_to_its_client() {
 fn file(version: &str) -> String {
     let common = "image: db, deploy: {update_config: {monitor: 1s}}";
     format!(
-        "services:
+        "x-flocker: {{placement: spread}}
+services:
   db: {{{common}, environment: {{V: {version}}}, volumes: ['db_data:/data']}}
   web: {{{common}, environment: {{V: {version}}}, depends_on: [db]}}
 volumes: {{db_data: }}"

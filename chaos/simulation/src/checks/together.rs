@@ -1,0 +1,65 @@
+//! The shop's single instances share a node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flocker::api::{Status, VolumeStatus};
+
+use super::Check;
+use crate::cluster::{self, within};
+use crate::history::history;
+use crate::projects::SHOP;
+
+/// A node on which an instance has kept failing is left out for a while.
+const FOLLOW_LIMIT: Duration = Duration::from_secs(90);
+
+/// The nodes on which the shop serves.
+pub(super) fn nodes() -> BTreeSet<usize> {
+    let all = cluster::containers().into_iter();
+    all.filter(|own| own.service.project == SHOP && own.serves()).map(|own| own.node).collect()
+}
+
+pub(crate) fn verify_first_placement(is_together: bool) {
+    let nodes = nodes();
+    if is_together != (nodes.len() == 1) {
+        history().violate(
+            Check::ProjectTogether,
+            SHOP,
+            format!("the shop starts on {} node(s)", nodes.len()),
+        );
+    }
+}
+
+/// The shop comes to serve on no more than so many nodes.
+pub(super) async fn verify(most: usize) {
+    let is_together = async || {
+        let count = nodes().len();
+        if count <= most {
+            Ok(())
+        } else {
+            Err(format!("the shop is on {count} nodes, not {most}"))
+        }
+    };
+    if let Err(why) = within(FOLLOW_LIMIT, is_together).await {
+        history().violate(Check::ProjectTogether, SHOP, why);
+    }
+}
+
+/// Verifies that the web server has followed the volumes. Returns whether these have the same master and replicas.
+pub(crate) async fn can_fail_over_whole(status: &Status) -> bool {
+    if status.services.iter().any(|service| service.wanted.is_some_and(|count| count > 1)) {
+        return false;
+    }
+    let containers = cluster::containers();
+    let is_used = |volume: &&VolumeStatus| {
+        containers.iter().any(|own| own.service.project == SHOP && own.launch.volume == volume.id)
+    };
+    let volumes: Vec<_> = status.volumes.iter().filter(is_used).collect();
+    let masters: BTreeSet<_> = volumes.iter().map(|volume| &volume.master).collect();
+    verify(masters.len()).await;
+    let replicas: BTreeSet<BTreeSet<_>> = volumes
+        .iter()
+        .map(|volume| volume.replicas.iter().map(|replica| &replica.node).collect())
+        .collect();
+    nodes().len() == 1 && replicas.len() == 1 && volumes.iter().all(|volume| volume.can_fail_over)
+}
