@@ -1,6 +1,5 @@
 """Starts simulated hosts, runs commands and clients on them, and causes their outages."""
 
-import itertools
 import json
 import os
 import select
@@ -10,6 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
@@ -112,9 +112,14 @@ def start_hosts(count: int, images: list[str]) -> list[Host]:
         os.execvp(launcher, [launcher, *options, "--", os.path.abspath(sys.argv[0]), *sys.argv[1:]])
     hosts = [Host(number) for number in range(1, count + 1)]
     archives = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "images"
-    for host, image in itertools.product(hosts, images):
-        if not host.docker("images", "--quiet", f"{image}:debian"):
-            host.docker("load", f"--input={archives}/{image}.tar")
+
+    def load_images(host: Host) -> None:
+        for image in images:
+            if not host.docker("images", "--quiet", f"{image}:debian"):
+                host.docker("load", f"--input={archives}/{image}.tar")
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(load_images, hosts))
     return hosts
 
 
