@@ -1,4 +1,5 @@
-//! A client's own login outside a route. Its packets pass as they are, but TLS may end at the node and begin anew.
+//! A client's own login outside a route. Its packets pass unchanged, but the node may terminate the client's TLS and
+//! open its own TLS session with the server.
 
 use std::io;
 use std::sync::Arc;
