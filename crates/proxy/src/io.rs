@@ -7,6 +7,7 @@ pub(crate) mod fd_budget;
 pub(crate) mod framed;
 pub(crate) mod lazy_poll;
 pub(crate) mod peek;
+pub(crate) mod read_buffer;
 pub(crate) mod rewind;
 pub(crate) mod stream;
 pub(crate) mod workers;

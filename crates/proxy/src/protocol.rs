@@ -49,6 +49,9 @@ const TLS: u8 = 22;
 /// A client's connection, with or without TLS that ends here.
 pub(crate) type ClientIo = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
+/// The least room for a read into an empty buffer.
+const FIRST_READ_BYTES: usize = 1024;
+
 /// One side of a conversation, and what was read of it and not used.
 #[derive(Debug)]
 pub(crate) struct Side<S> {
@@ -62,6 +65,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
         if self.read.len() >= MAX_BYTES {
             let text = format!("a message is longer than {MAX_BYTES} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        if self.read.is_empty() {
+            self.read.reserve(FIRST_READ_BYTES);
         }
         match self.io.read_buf(&mut self.read).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -6,16 +6,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use flocker_base::Protocol;
 use hyper::header::HeaderValue;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use self::drain::{DrainTracker, Speaker};
 use self::resumable::Resumable;
 use crate::io::lazy_poll::LazyPoll;
+use crate::io::read_buffer;
 use crate::service::TunnelSlot;
 use crate::upstream::connection::UpstreamIo;
 use crate::upstream::pool::Route;
@@ -27,7 +28,6 @@ pub(crate) mod splice;
 /// For so long a client may say nothing more to a service that has ended its side.
 const LAST_WORDS: Duration = Duration::from_secs(120);
 
-const BUFFER_BYTES: usize = 16 * 1024;
 /// For so long a client may take to hear that its conversation is over.
 const FAREWELL: Duration = Duration::from_millis(100);
 
@@ -210,9 +210,10 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut buffer = BytesMut::new();
     loop {
-        let read = from.read(&mut buffer).await?;
+        buffer.clear();
+        let read = read_buffer::read(from, &mut buffer).await?;
         if read == 0 || !talk.admit(speaker, &buffer[..read]).await {
             return to.shutdown().await;
         }

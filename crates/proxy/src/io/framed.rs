@@ -11,8 +11,10 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_util::io::{poll_read_buf, poll_write_buf};
+use tokio_util::io::poll_write_buf;
 use tokio_util::sync::CancellationToken;
+
+use crate::io::read_buffer;
 
 const END: u16 = 0;
 const SIGNAL: u16 = u16::MAX;
@@ -20,7 +22,6 @@ const STATUS: u8 = 0xfe;
 const DETAIL: u8 = 0xfd;
 const WORD: u8 = 0xfc;
 const MAX_FRAME: u16 = 32 * 1024;
-const READ_BYTES: usize = 16 * 1024;
 
 /// The framed stream. Writes are buffered until a flush.
 #[derive(Debug)]
@@ -93,6 +94,22 @@ impl<S> Framed<S> {
     pub(crate) const fn get_mut(&mut self) -> &mut S {
         &mut self.io
     }
+
+    /// Copies the data of consecutive frames. It stops at any other frame, which must not overtake that data.
+    fn take_data(&mut self, buffer: &mut ReadBuf<'_>) {
+        loop {
+            let length = self.left.min(self.incoming.len()).min(buffer.remaining());
+            buffer.put_slice(&self.incoming[..length]);
+            self.incoming.advance(length);
+            self.left -= length;
+            let header = self.incoming.first_chunk().copied().map(u16::from_be_bytes);
+            if self.left > 0 || !matches!(header, Some(1..=MAX_FRAME)) {
+                break;
+            }
+            self.left = self.incoming.get_u16().into();
+        }
+        read_buffer::release_if_empty(&mut self.incoming);
+    }
 }
 
 impl<S: AsyncWrite + Unpin> Framed<S> {
@@ -122,10 +139,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
         let this = self.get_mut();
         while !this.has_read_end {
             if this.left > 0 && !this.incoming.is_empty() {
-                let length = this.left.min(this.incoming.len()).min(buffer.remaining());
-                buffer.put_slice(&this.incoming[..length]);
-                this.incoming.advance(length);
-                this.left -= length;
+                this.take_data(buffer);
                 break;
             }
             if let (0, [kind @ (DETAIL | WORD), length, rest @ ..]) =
@@ -156,8 +170,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Framed<S> {
                 }
                 continue;
             }
-            this.incoming.reserve(READ_BYTES);
-            let read = ready!(poll_read_buf(Pin::new(&mut this.io), cx, &mut this.incoming))?;
+            let read = ready!(read_buffer::poll_read(&mut this.io, cx, &mut this.incoming))?;
             this.has_read_end = read == 0;
         }
         Poll::Ready(Ok(()))
@@ -226,36 +239,39 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Framed<S> {
     }
 }
 
+#[cfg(any(test, feature = "fuzzing"))]
+#[derive(Debug)]
+struct Ignored;
+
+#[cfg(any(test, feature = "fuzzing"))]
+impl Status for Ignored {
+    fn load(&self) -> u8 {
+        0
+    }
+    fn store(&self, _: u8) {}
+    fn load_detail(&self) -> Vec<u8> {
+        Vec::new()
+    }
+    fn store_detail(&self, _: &[u8]) {}
+    fn load_filter(&self) -> u64 {
+        0
+    }
+    fn store_filter(&self, _: u64) {}
+    fn load_order(&self) -> u64 {
+        0
+    }
+    fn store_order(&self, _: u64) {}
+    fn load_answer(&self) -> u64 {
+        0
+    }
+    fn store_answer(&self, _: u64) {}
+}
+
 /// Reads these bytes as frames.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn read_any(bytes: &[u8]) {
     use futures_util::FutureExt as _;
     use tokio::io::AsyncReadExt as _;
-
-    #[derive(Debug)]
-    struct Ignored;
-    impl Status for Ignored {
-        fn load(&self) -> u8 {
-            0
-        }
-        fn store(&self, _: u8) {}
-        fn load_detail(&self) -> Vec<u8> {
-            Vec::new()
-        }
-        fn store_detail(&self, _: &[u8]) {}
-        fn load_filter(&self) -> u64 {
-            0
-        }
-        fn store_filter(&self, _: u64) {}
-        fn load_order(&self) -> u64 {
-            0
-        }
-        fn store_order(&self, _: u64) {}
-        fn load_answer(&self) -> u64 {
-            0
-        }
-        fn store_answer(&self, _: u64) {}
-    }
 
     let read = |at: usize| {
         let (signal, mut all) = (CancellationToken::new(), Vec::new());
@@ -267,4 +283,25 @@ pub(crate) fn read_any(bytes: &[u8]) {
         (all, signal.is_cancelled())
     };
     assert_eq!(read(0), read(bytes.len() / 2), "however it is cut");
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn one_read_joins_data_frames_up_to_the_next_signal() {
+        let frames = &b"\0\x02ab\0\x01c\xff\xff\0\x04defg\0\x01h\0\0"[..];
+        let signal = CancellationToken::new();
+        let report = Report::Receive(Arc::new(Ignored), 0);
+        let mut framed = Framed::new(frames, &[], signal.clone(), CancellationToken::new(), report);
+        let mut buffer = [0; 4];
+        for (data, is_signalled) in [("abc", false), ("defg", true), ("h", true), ("", true)] {
+            let length = framed.read(&mut buffer).await.unwrap();
+            assert_eq!(&buffer[..length], data.as_bytes());
+            assert_eq!(signal.is_cancelled(), is_signalled);
+        }
+    }
 }

@@ -7,14 +7,17 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 
+use bytes::BytesMut;
 use flocker_base::sync::locked;
 use futures_util::FutureExt as _;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio_util::io::poll_write_buf;
 use tokio_util::sync::CancellationToken;
 
-use super::{BUFFER_BYTES, Kind, Tunnel, until_cut};
+use super::{Kind, Tunnel, until_cut};
 use crate::io::framed::{Framed, Report};
 use crate::io::lazy_poll::LazyPoll;
+use crate::io::read_buffer;
 use crate::io::stream::Stream;
 use crate::service::TunnelSlot;
 use crate::service::activity::Activity;
@@ -69,19 +72,19 @@ where
     let peer = Mutex::new(Framed::new(peer, &[], suspended.clone(), draining.clone(), report));
     let (mut from_service, mut to_service) = tokio::io::split(io);
     let there = async {
-        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut buffer = BytesMut::new();
         loop {
-            let mut read = ReadBuf::new(&mut buffer);
-            poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_read(cx, &mut read)).await?;
-            if read.filled().is_empty() || !slot.activity.encrypted.admit(read.filled()).await {
+            buffer.clear();
+            poll_fn(|cx| read_buffer::poll_read(&mut *locked(&peer), cx, &mut buffer)).await?;
+            if buffer.is_empty() || !slot.activity.encrypted.admit(&buffer).await {
                 return to_service.shutdown().await;
             }
-            let _piece = slot.activity.piece(true, read.filled().len());
-            to_service.write_all(read.filled()).await?;
+            let _piece = slot.activity.piece(true, buffer.len());
+            to_service.write_all(&buffer).await?;
         }
     };
     let back = async {
-        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut buffer = BytesMut::new();
         let mut asked = LazyPoll::new(Box::pin(slot.asked.cancelled()));
         let next_change = || LazyPoll::new(Box::pin(slot.activity.changed.notified()));
         let (mut changed, mut is_first) = (next_change(), true);
@@ -95,12 +98,12 @@ where
                 () = &mut changed => {
                     changed = next_change();
                     // A reply that has begun goes before an order, so that the session does not look idle.
-                    match from_service.read(&mut buffer).now_or_never().transpose()? {
+                    match read_buffer::read(&mut from_service, &mut buffer).now_or_never().transpose()? {
                         Some(0) => return poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_shutdown(cx)).await,
                         read => read.unwrap_or(0),
                     }
                 }
-                read = from_service.read(&mut buffer) => match read? {
+                read = read_buffer::read(&mut from_service, &mut buffer) => match read? {
                     0 => return poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_shutdown(cx)).await,
                     read => read,
                 }
@@ -110,8 +113,10 @@ where
             }
             slot.activity.encrypted.note_server(&buffer[..read]);
             let _piece = (read > 0).then(|| slot.activity.piece(false, read));
-            // The buffer is smaller than a frame, so one write takes all of it.
-            poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_write(cx, &buffer[..read])).await?;
+            while !buffer.is_empty() {
+                poll_fn(|cx| poll_write_buf(Pin::new(&mut *locked(&peer)), cx, &mut buffer))
+                    .await?;
+            }
             poll_fn(|cx| Pin::new(&mut *locked(&peer)).poll_flush(cx)).await?;
         }
     };

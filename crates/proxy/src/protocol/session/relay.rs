@@ -11,15 +11,14 @@ use std::time::Duration;
 use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
-use tokio_util::io::poll_read_buf;
 
 use crate::io::lazy_poll::LazyPoll;
+use crate::io::read_buffer;
 use crate::protocol::{Backend, ClientIo, Side};
 use crate::tunnel::drain::{FIRST_QUESTION, UNANSWERED};
 
-const READ_BYTES: usize = 16 * 1024;
 /// So much is read behind a blocked command, to notice if the client leaves.
-const MAX_READ_AHEAD: usize = 4 * READ_BYTES;
+const MAX_READ_AHEAD: usize = 64 * 1024;
 /// A client that has been silent for this long is not in the middle of a burst of statements.
 pub(super) const QUIET: Duration = Duration::from_millis(100);
 /// A session this young may be about to end by itself, which needs no password and loses no state.
@@ -227,12 +226,7 @@ impl Flow {
             if step != Step::Incomplete {
                 return Poll::Ready(Ok(step));
             }
-            if from.read.is_empty() && from.read.try_reclaim(4 * READ_BYTES) {
-                // Gives back the room that a long statement took.
-                from.read = bytes::BytesMut::new();
-            }
-            from.read.reserve(READ_BYTES);
-            if ready!(poll_read_buf(Pin::new(&mut from.io), cx, &mut from.read))? == 0 {
+            if ready!(read_buffer::poll_read(&mut from.io, cx, &mut from.read))? == 0 {
                 self.has_ended = true;
                 return Poll::Ready(Ok(Step::Unfollow));
             }
@@ -368,8 +362,7 @@ impl Relay {
             return Poll::Ready(Ok(Step::Hold));
         }
         while step == Step::Hold && follower.is_blocked() && client.read.len() < MAX_READ_AHEAD {
-            client.read.reserve(READ_BYTES);
-            match poll_read_buf(Pin::new(&mut client.io), cx, &mut client.read)? {
+            match read_buffer::poll_read(&mut client.io, cx, &mut client.read)? {
                 Poll::Ready(0) => {
                     client.read.clear();
                     self.requests.has_ended = true;
