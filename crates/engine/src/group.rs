@@ -194,6 +194,13 @@ impl ProcessGroup {
             .is_some_and(|s| s.start_ticks == self.start_ticks && s.group == self.leader)
     }
 
+    /// Whether the leader is there and has not exited.
+    pub(crate) fn has_living_leader(&self) -> bool {
+        Stat::read(self.leader).is_some_and(|stat| {
+            stat.start_ticks == self.start_ticks && stat.group == self.leader && stat.is_living()
+        })
+    }
+
     /// Whether the group's number is proven to be this group's still.
     #[must_use]
     pub fn is_proven(&self) -> bool {

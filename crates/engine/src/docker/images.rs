@@ -124,7 +124,19 @@ fn created(text: &str) -> Option<u64> {
 impl LocalImages {
     /// The architecture that an image here is for, as Docker calls it; `None` if it is not here.
     pub async fn architecture_of(&self, image: &str) -> Result<Option<String>, String> {
-        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        let asked = async {
+            // This is polled, and Docker runs several programs to report its version. So negotiate only after a failure.
+            let socket = self.0.display().to_string();
+            if let Ok(client) = Client::connect_with_unix(
+                &socket,
+                LOOK_DEADLINE.as_secs(),
+                bollard::API_DEFAULT_VERSION,
+            ) && let Ok(found) = client.inspect_image(image).await
+            {
+                return Ok(Ok(found));
+            }
+            Ok(connect(&self.0).await?.inspect_image(image).await)
+        };
         match self.soon(asked).await? {
             // The containerd image store reports none for an image whose configuration is missing.
             Ok(found) => Ok(found.architecture.filter(|it| !it.is_empty())),

@@ -1,6 +1,7 @@
 //! The guard's shell: one thread that waits for the timer or the socket, steps the table, and
 //! signals. Waiting decides nothing.
 
+use std::cell::LazyCell;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -194,7 +195,7 @@ impl Shell {
             self.sweep();
             self.feed();
             if std::mem::take(&mut self.changed) {
-                self.notes.table(store::encode(&self.table, &self.boot));
+                self.notes.table(SystemClock.boot(), store::encode(&self.table, &self.boot));
             }
             if self.is_done() {
                 return Ok(());
@@ -439,9 +440,11 @@ impl Shell {
     }
 
     fn forget_gone(&mut self, asked: impl Fn(&ProcessGroup) -> bool) {
-        let Ok(living) = living_groups() else { return };
+        // Reading all of /proc is costly, and needless while every leader lives.
+        let living = LazyCell::new(living_groups);
         let held: Vec<ProcessGroup> = self.table.held().map(|(p, _)| p.group).collect();
-        for group in held.into_iter().filter(asked) {
+        for group in held.into_iter().filter(|group| asked(group) && !group.has_living_leader()) {
+            let Ok(living) = &*living else { return };
             let stands = living.contains(&group.leader) && group.is_proven();
             if !stands && self.hands.is_empty(&group) {
                 self.table.step(SystemClock.boot(), Event::Gone(group), &mut Vec::new());

@@ -5,11 +5,16 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
+
+use flocker_base::BootTime;
 
 use super::store;
 use crate::foreign_containers;
 
 const MAX_LINES: usize = 256;
+/// An unchanged table is written again after this, in case the last write failed.
+const REWRITE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Pending {
@@ -25,6 +30,9 @@ struct Pending {
 pub(super) struct Notes {
     shared: Arc<(Mutex<Pending>, Condvar)>,
     thread: JoinHandle<()>,
+    /// The last table that the thread was given, and when.
+    last_table: Vec<u8>,
+    last_table_at: BootTime,
 }
 
 impl Notes {
@@ -33,10 +41,15 @@ impl Notes {
         let theirs = Arc::clone(&shared);
         let builder = std::thread::Builder::new().name("notes".to_owned()).stack_size(128 << 10);
         let thread = builder.spawn(move || write(&folder, &theirs))?;
-        Ok(Self { shared, thread })
+        Ok(Self { shared, thread, last_table: Vec::new(), last_table_at: BootTime::ZERO })
     }
 
-    pub(super) fn table(&self, encoded: Vec<u8>) {
+    pub(super) fn table(&mut self, now: BootTime, encoded: Vec<u8>) {
+        if encoded == self.last_table && now < self.last_table_at + REWRITE_AFTER {
+            return;
+        }
+        self.last_table.clone_from(&encoded);
+        self.last_table_at = now;
         self.change(|pending| pending.table = Some(encoded));
     }
 
@@ -93,6 +106,33 @@ fn write(folder: &std::path::Path, shared: &(Mutex<Pending>, Condvar)) {
         }
         if pending.ending {
             return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_table_is_written_at_once_and_an_unchanged_one_every_second() {
+        let mut notes = Notes {
+            shared: Arc::default(),
+            thread: std::thread::spawn(|| {}),
+            last_table: Vec::new(),
+            last_table_at: BootTime::ZERO,
+        };
+        for (millis, table, is_written) in [
+            (0, 1, true),
+            (1, 1, false),
+            (2, 2, true),
+            (3, 1, true),
+            (900, 1, false),
+            (1003, 1, true),
+        ] {
+            notes.table(BootTime::ZERO + Duration::from_millis(millis), vec![table]);
+            let pending = notes.shared.0.lock().unwrap().table.take();
+            assert_eq!(pending.is_some(), is_written, "at {millis} ms");
         }
     }
 }
