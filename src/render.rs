@@ -28,6 +28,7 @@ use crate::style::Style;
 
 pub use sanitize::Harmless;
 
+pub(crate) use snapshots::volume_with;
 pub use snapshots::{branch, branches, diff, files, snapshots, trash, volume};
 
 pub use cluster::{routes, status};

@@ -12,6 +12,7 @@ pub(crate) mod ensembles;
 pub(crate) mod image_copies;
 pub(crate) mod legacy;
 pub(crate) mod lifecycle;
+pub(crate) mod log_directories;
 mod mirrors;
 pub(crate) mod misplaced;
 pub(crate) mod notifications;
@@ -79,6 +80,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
         let mut report = StatusReport::new(status, causes::entries(&diagnosis.problems));
         report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
         report.primaries = primaries::routed(&cx);
+        report.log_directories = log_directories::gather(&cx, &report.problems).await;
         report.member_volumes = Some(ensembles::member_volumes(&cx.map_view()));
         report
     })

@@ -18,6 +18,7 @@ use flocker_gossip::model::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::manifest::log_directory::LogDirectory;
 use crate::manifest::mirror::Mirrors;
 use crate::manifest::policy::FIXED_PRIMARY;
 use crate::transfer::isolation::Mark;
@@ -25,7 +26,8 @@ use crate::transfer::isolation::Mark;
 const BEHAVIOUR: &str = "org.flocker.behaviour";
 const BASELINE: &str = "org.flocker.baseline";
 /// The labels that hold settings, and are not the user's.
-pub(crate) const LABELS: [&str; 4] = [BEHAVIOUR, BASELINE, FIXED_PRIMARY, Mirrors::LABEL];
+pub(crate) const LABELS: [&str; 5] =
+    [BEHAVIOUR, BASELINE, FIXED_PRIMARY, Mirrors::LABEL, LogDirectory::LABEL];
 
 /// How the agents treat a container. [`Behaviour`] and [`ContainerOptions`] describe the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +73,8 @@ pub(crate) trait Decode {
     fn setup(&self) -> Setup;
 
     fn mirrors(&self) -> Mirrors;
+
+    fn log_directory(&self) -> Option<LogDirectory>;
 
     /// Whether it runs only on a schedule or on demand.
     fn is_one_off_only(&self) -> bool;
@@ -118,6 +122,10 @@ impl Decode for ContainerOptions {
         Mirrors::of(self)
     }
 
+    fn log_directory(&self) -> Option<LogDirectory> {
+        LogDirectory::of(self)
+    }
+
     fn fixed_primary(&self) -> Option<bool> {
         self.label(FIXED_PRIMARY)?.parse().ok()
     }
@@ -146,6 +154,7 @@ pub(crate) fn unreadable(service: &ServiceSpec) -> Option<Unreadable> {
     let is_bad = |text| serde_json::from_str::<Behaviour>(text).is_err();
     let is_unreadable = options.label(BEHAVIOUR).is_some_and(is_bad)
         || (options.label(Mirrors::LABEL).is_some() && options.mirrors() == Mirrors::default())
+        || (options.label(LogDirectory::LABEL).is_some() && options.log_directory().is_none())
         || (options.label(BASELINE).is_some() && Baseline::stored(service).is_none());
     is_unreadable.then(|| Unreadable {
         subject: format!("a setting of service {}", service.name),

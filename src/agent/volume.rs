@@ -20,6 +20,7 @@ mod group;
 pub(crate) mod handover;
 pub(crate) mod hooks;
 mod lag;
+pub(crate) mod log_directory;
 mod members;
 mod observe;
 pub(crate) mod one_off;

@@ -43,6 +43,7 @@ mod transfers;
 pub(crate) mod ui;
 pub(crate) mod up;
 pub(crate) mod upgrade;
+mod volume_show;
 
 use super::args::{self, Format, Global};
 use super::defaults;

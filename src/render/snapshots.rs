@@ -9,7 +9,7 @@ use super::tables::{finish, plain};
 use super::values::{bytes, clean, or_unknown, time};
 use crate::api::{
     BranchEntry, BranchList, CopyCheck, DiffReport, EntryKind, FileEntry, FilePath, Listing,
-    SnapshotList, Totals, TrashStatus, VolumeDetails,
+    LogDirectory, SnapshotList, Totals, TrashStatus, VolumeDetails,
 };
 use crate::style::Style;
 
@@ -28,6 +28,16 @@ fn names(nodes: &[flocker_base::Name]) -> String {
 /// All that is known of a volume.
 #[must_use]
 pub fn volume(it: &VolumeDetails, style: &Style) -> String {
+    volume_with(it, None, style)
+}
+
+fn log_directory(log: &LogDirectory) -> String {
+    let place = if log.split { "on the master's own file system" } else { "in the pool" };
+    let reason = log.reason.as_ref().map(|why| format!(": {}", clean(why))).unwrap_or_default();
+    format!("  log directory {} is {place}{reason}\n", clean(&log.path))
+}
+
+pub(crate) fn volume_with(it: &VolumeDetails, log: Option<&LogDirectory>, style: &Style) -> String {
     let span =
         |millis| humantime::format_duration(std::time::Duration::from_millis(millis)).to_string();
     let service = it.service.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
@@ -57,6 +67,7 @@ pub fn volume(it: &VolumeDetails, style: &Style) -> String {
         span(it.keep_daily_ms),
     );
     text.push_str(&hooks(it));
+    text.extend(log.map(log_directory));
     if !it.not_replicated.is_empty() {
         let _ = writeln!(text, "  not replicated: {}", clean(&it.not_replicated.join(", ")));
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 mod legacy;
 
-use super::{Attention, OperationRecord, Schema, Status, VolumeStatus};
+use super::{Attention, LogDirectory, OperationRecord, Schema, Status, VolumeStatus};
 
 /// The cluster as seen by one node, with typed problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ pub struct StatusReport {
     /// For each service whose routes lead to the primary of a database cluster, the present primary.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<Name, Name>,
+    /// The volumes with a `log-directory` whose masters have answered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub log_directories: Vec<LogDirectory>,
 }
 
 impl Schema for StatusReport {
@@ -48,6 +51,7 @@ impl StatusReport {
             operation_records: Vec::new(),
             member_volumes: Some(Vec::new()),
             primaries: BTreeMap::new(),
+            log_directories: Vec::new(),
         }
     }
 
@@ -260,6 +264,8 @@ pub enum ProblemKind {
     ReleaseIncomplete,
     /// A project's latest backup does not have all volumes at one instant.
     BackupInconsistent,
+    /// A volume's `log-directory` is not where its definition says.
+    LogDirectory,
     /// Reported by another release.
     #[serde(other)]
     Unknown,

@@ -15,6 +15,7 @@ mod error;
 mod interpolate;
 pub mod keys;
 pub mod loader;
+pub mod log_directory;
 #[doc(hidden)]
 pub mod mirror;
 pub mod policy;

@@ -24,6 +24,7 @@ mod homes;
 mod identity;
 mod image_volumes;
 mod layout;
+mod log_advice;
 pub(crate) mod mounts;
 mod names;
 pub(crate) mod rules;
@@ -79,6 +80,8 @@ pub(crate) struct Resolution {
     pub(crate) history: History,
     /// The mounts whose data changes.
     pub(crate) mounts: Vec<MountChange>,
+    /// Suggestions of `log-directory`. They hold only for btrfs pools.
+    pub(crate) log_advice: Vec<String>,
 }
 
 struct Resolver<'a> {
@@ -157,9 +160,10 @@ pub(crate) fn resolve_after(
     let planned = resolver.planned_mounts(&deployment);
     let mounts = resolver.compare_mounts(&planned, &orphans);
     let history = resolver.next_history(planned);
+    let log_advice = resolver.log_advice(&deployment, images);
     let Resolver { record, warnings, .. } = resolver;
     let resolved = Resolved { record, deployment, orphans, warnings, notes };
-    Ok(Resolution { resolved, history, mounts })
+    Ok(Resolution { resolved, history, mounts, log_advice })
 }
 
 /// Refuses container options while a node cannot read them.

@@ -124,7 +124,8 @@ pub(crate) async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Repo
 }
 
 /// What is wrong with this node, and has no typed field in its report.
-pub(crate) fn own_findings(cx: &Context) -> Vec<Finding> {
+pub(crate) async fn own_findings(cx: &Context) -> Vec<Finding> {
+    let logs = super::log_directories::own_findings(cx).await;
     let view = cx.map_view();
     let node = cx.name_of(cx.me);
     let mut found = cx.health.findings(&node);
@@ -140,6 +141,7 @@ pub(crate) fn own_findings(cx: &Context) -> Vec<Finding> {
     found.extend(orders.iter().map(|(host, text)| failed_order(&node, host, text)));
     let crashing = cx.health.crashes.findings(&view, &node, cx.now(), |spec| cx.is_active(spec));
     found.extend(crashing.into_iter().take(MAX_FAILING));
+    found.extend(logs.into_iter().take(MAX_FAILING));
     found
 }
 
@@ -284,7 +286,7 @@ pub(super) async fn gather(cx: &Arc<Context>) -> (Sources, Reported) {
         operations.extend(report.operations.drain(..).map(with_node));
     }
     reports.insert(cx.me, own);
-    reported.insert(cx.me, own_findings(cx));
+    reported.insert(cx.me, own_findings(cx).await);
     let sources = Sources {
         me: cx.me,
         at: cx.clock.wall(),

@@ -268,7 +268,7 @@ impl Opening<'_> {
             ),
             None => {}
         }
-        let backend = Arc::new(BtrfsBackend::open(folder)?);
+        let backend = Arc::new(BtrfsBackend::open_with_logs(folder, self.home.join("wal"))?);
         if owner.is_none() {
             durable::write(&mark, VERSION, self.store.as_bytes())?;
         }

@@ -20,6 +20,7 @@ use crate::agent::context::barrier;
 use crate::agent::context::lookup::require_master;
 use crate::agent::context::sessions::read_mysql_key;
 use crate::agent::context::takeover::own_condition;
+use crate::agent::diagnosis::log_directories;
 use crate::agent::diagnosis::reports::{own_findings, own_page};
 use crate::agent::maintenance::local_data;
 use crate::agent::migration::start::{resolve_move, start_move};
@@ -83,63 +84,64 @@ impl Handler for RpcServer {
         let cx = Arc::clone(cx);
         let working = self.tasks.spawn_on(
             async move {
-                rpc::encode(&match request {
-                    Either::Left(request) => {
-                        answer(&cx, from, request).await.unwrap_or_else(Reply::Refused)
-                    }
-                    Either::Right(AddedRequest::ResetMembers(reset)) => {
-                        started(members::start(&cx, reset))
-                    }
-                    Either::Right(AddedRequest::ExpectSessions(all)) => {
-                        connections::expect(&cx, all)
-                    }
-                    Either::Right(AddedRequest::InspectImage(request)) => {
-                        return rpc::encode(&project_images::own(&cx, &request).await);
-                    }
-                    Either::Right(AddedRequest::ReportWithFindings) => {
-                        return rpc::encode(&(own_page(&cx, None).await, own_findings(&cx)));
-                    }
-                    Either::Right(AddedRequest::RestorePoint(round, step)) => {
-                        return rpc::encode(&participant::answer(&cx, round, step).await);
-                    }
-                    Either::Right(AddedRequest::Barrier(root)) => {
-                        return rpc::encode(&barrier::answer(&cx, root).await);
-                    }
-                    Either::Right(AddedRequest::MysqlKey { service, directory }) => {
-                        return rpc::encode(&read_mysql_key(&cx, service, &directory).await);
-                    }
-                    Either::Right(AddedRequest::MeasureLocalData) => {
-                        return rpc::encode(&local_data::refresh(&cx).await);
-                    }
-                    Either::Right(AddedRequest::MemberState(id)) => {
-                        return rpc::encode(&turns::state(&cx, id));
-                    }
-                    Either::Right(AddedRequest::JobVersion(id, version)) => {
-                        cx.until_map(|view| History::of(view, id).version >= version).await;
-                        return rpc::encode(&History::of(&cx.map_view(), id).version);
-                    }
-                    Either::Right(AddedRequest::MayReplaceData { volume, takes_turn }) => {
-                        let answer = gate::answer_ahead(&cx, volume, takes_turn).await;
-                        answer.map_or_else(Reply::Refused, |()| Reply::Done)
-                    }
-                    Either::Right(AddedRequest::ReadReplica(volume, action)) => {
-                        return rpc::encode(&pairs::answer(&cx, volume, action).await);
-                    }
-                    Either::Right(AddedRequest::FromReplica(request)) => {
-                        started(crate::agent::operations::pairs::start(&cx, request))
-                    }
-                    Either::Right(AddedRequest::Replace(request)) => {
-                        Box::pin(replace::run(&cx, request))
-                            .await
-                            .map_or_else(Reply::Refused, Reply::Promoted)
-                    }
-                })
+                match request {
+                    Either::Left(request) => rpc::encode(
+                        &answer(&cx, from, request).await.unwrap_or_else(Reply::Refused),
+                    ),
+                    Either::Right(request) => answer_added(&cx, request).await,
+                }
             },
             &self.runtime,
         );
         let reply = working.await.map_err(|e| format!("the request was interrupted: {e}"))?;
         reply.map_err(|e| e.to_string())
     }
+}
+
+async fn answer_added(cx: &Arc<Context>, request: AddedRequest) -> Result<Bytes, rpc::RpcError> {
+    rpc::encode(&match request {
+        AddedRequest::ResetMembers(reset) => started(members::start(cx, reset)),
+        AddedRequest::ExpectSessions(all) => connections::expect(cx, all),
+        AddedRequest::InspectImage(request) => {
+            return rpc::encode(&project_images::own(cx, &request).await);
+        }
+        AddedRequest::ReportWithFindings => {
+            return rpc::encode(&(own_page(cx, None).await, own_findings(cx).await));
+        }
+        AddedRequest::RestorePoint(round, step) => {
+            return rpc::encode(&participant::answer(cx, round, step).await);
+        }
+        AddedRequest::Barrier(root) => {
+            return rpc::encode(&barrier::answer(cx, root).await);
+        }
+        AddedRequest::MysqlKey { service, directory } => {
+            return rpc::encode(&read_mysql_key(cx, service, &directory).await);
+        }
+        AddedRequest::MeasureLocalData => {
+            return rpc::encode(&local_data::refresh(cx).await);
+        }
+        AddedRequest::MemberState(id) => {
+            return rpc::encode(&turns::state(cx, id));
+        }
+        AddedRequest::JobVersion(id, version) => {
+            cx.until_map(|view| History::of(view, id).version >= version).await;
+            return rpc::encode(&History::of(&cx.map_view(), id).version);
+        }
+        AddedRequest::MayReplaceData { volume, takes_turn } => {
+            let answer = gate::answer_ahead(cx, volume, takes_turn).await;
+            answer.map_or_else(Reply::Refused, |()| Reply::Done)
+        }
+        AddedRequest::ReadReplica(volume, action) => {
+            return rpc::encode(&pairs::answer(cx, volume, action).await);
+        }
+        AddedRequest::FromReplica(request) => {
+            started(crate::agent::operations::pairs::start(cx, request))
+        }
+        AddedRequest::Replace(request) => {
+            Box::pin(replace::run(cx, request)).await.map_or_else(Reply::Refused, Reply::Promoted)
+        }
+        AddedRequest::LogDirectories => return rpc::encode(&log_directories::own(cx).await),
+    })
 }
 
 async fn forecast(cx: &Context, request: &MoveRequest) -> Result<Reply, ApiError> {

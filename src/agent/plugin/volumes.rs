@@ -19,6 +19,7 @@ use crate::agent::placement::eligibility::{Host, Needs, Role, Tier, tier};
 use crate::agent::rpc::SnapshotCommand;
 use crate::agent::snapshot::{operations, trash};
 use crate::agent::state::docker_volumes::names;
+use crate::agent::volume::log_directory;
 use crate::api::{ApiError, ErrorCode};
 use crate::task::spawn_blocking;
 
@@ -184,6 +185,7 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
                 ));
             }
         } else if leads(cx, volume.id) {
+            log_directory::join(cx, volume.id).await.map_err(|error| error.to_string())?;
             if let Some(folder) = take(cx, volume, &id).await? {
                 return Ok(Reply::at(folder.display().to_string()));
             }

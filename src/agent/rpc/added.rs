@@ -43,6 +43,8 @@ pub(crate) enum AddedRequest {
     ReadReplica(VolumeId, ReplicaAction),
     /// Starts an operation, which [`super::Request::WatchOrder`] then follows.
     FromReplica(FromReplica),
+    /// Answered with the log directories of the volumes whose master the receiver is.
+    LogDirectories,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use crate::agent::service::{gate, pairs};
 use crate::agent::state::gate::{Intent, Permit};
 use crate::agent::state::groups;
 use crate::agent::state::locks::VolumeLock;
-use crate::agent::volume::{services, staging};
+use crate::agent::volume::{log_directory, services, staging};
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::layout;
 use crate::transfer::link::{Link, on_thread};
@@ -186,7 +186,9 @@ impl Session {
         check_unused(cx, volume, &self.mode)?;
         let stopped = services::stop_all(cx, volume.id, &self.permit).await;
         cx.refresh_instances().await;
-        stopped.map_err(|error| ApiError::internal(format!("cannot stop its service: {error}")))
+        stopped.map_err(|error| ApiError::internal(format!("cannot stop its service: {error}")))?;
+        let joined = log_directory::join(cx, volume.id).await;
+        joined.map_err(|error| ApiError::internal(error.to_string()))
     }
 
     async fn begin_fill(

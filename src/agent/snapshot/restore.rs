@@ -17,7 +17,7 @@ use crate::agent::context::Context;
 use crate::agent::service::{gate, pairs, updates};
 use crate::agent::state::gate::{Intent, Permit};
 use crate::agent::state::{backups, groups};
-use crate::agent::volume::services;
+use crate::agent::volume::{log_directory, services};
 use crate::api::{ApiError, ErrorCode, VolumeChanged};
 use crate::engine::layout;
 
@@ -152,7 +152,9 @@ pub(super) async fn path(
 ) -> Result<VolumeChanged, ApiError> {
     let volume = spec(cx, volume)?;
     leads(cx, &volume)?;
-    let mut is_mounted = false;
+    let mut is_mounted = log_directory::split_off(cx, volume.id)
+        .await
+        .is_some_and(|log| log.starts_with(OsStr::from_bytes(&path)));
     for service in cx.services_of(volume.id) {
         let sources = mount_sources(cx, &service).await;
         is_mounted |= sources.iter().any(|source| source.starts_with(OsStr::from_bytes(&path)));
@@ -197,6 +199,9 @@ async fn copy(
     _permit: Permit,
 ) -> Result<VolumeChanged, ApiError> {
     let (id, name, shown, aside) = (volume.id, &volume.name, tree::shown(&path), backup_name(cx));
+    if is_locked {
+        log_directory::join(cx, id).await.map_err(|error| ApiError::internal(error.to_string()))?;
+    }
     let all = Arc::clone(cx);
     let restored = blocking(cx, move |backend| {
         let tree = open()?;

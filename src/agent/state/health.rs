@@ -1,9 +1,10 @@
 //! What this node's health checks found: about its disk and its clock, its services and its peers.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use flocker_base::Name;
 use flocker_base::sync::locked;
+use flocker_base::{Name, VolumeId};
 
 use super::abstentions::Abstentions;
 use super::crashes::CrashHistory;
@@ -30,6 +31,8 @@ pub(crate) struct NodeHealth {
     pub(crate) space: Measurements,
     pub(crate) oom_kills: OomKills,
     pub(crate) crashes: CrashHistory,
+    /// Why the last attempt to split or join a volume's log directory changed nothing.
+    pub(crate) log_obstacles: Mutex<BTreeMap<VolumeId, String>>,
 }
 
 impl NodeHealth {

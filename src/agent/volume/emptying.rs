@@ -56,6 +56,7 @@ pub(super) async fn if_requested(
     };
     if node == *cx.me.as_bytes() {
         super::services::stop_all(cx, volume, &Permit::always(Unconditional::Empty)).await?;
+        super::log_directory::join(cx, volume).await?;
         let writable = groups::mounted_by(service).filter(|(_, read_only)| !read_only);
         let parts: Vec<Name> = writable.map(|(name, _)| name.clone()).collect();
         let (gate, root, root_member) =

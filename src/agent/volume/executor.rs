@@ -11,7 +11,7 @@ use flocker_replicate::{Backend, BackendError, Guid, Keep};
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
-use super::{emptying, handover, replica_gc, services, staging, storage};
+use super::{emptying, handover, log_directory, replica_gc, services, staging, storage};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::context::replicas::failover_candidates;
@@ -49,7 +49,13 @@ pub(crate) async fn run(
             services::kill_all(cx, volume.id).await.into_iter().collect()
         }
         Step::Stop => match service.zip(permit) {
-            Some((service, permit)) => services::stop(cx, service, &permit).await,
+            Some((service, permit)) => {
+                services::stop(cx, service, &permit).await?;
+                if log_directory::wanted(&cx.map_view(), volume.id).is_none() {
+                    Box::pin(log_directory::reconcile(cx, volume)).await?;
+                }
+                Ok(())
+            }
             None => Ok(()),
         },
         Step::TakeVote => take_vote(cx, volume).await,
@@ -132,7 +138,8 @@ fn ensure_branch(
     keep: &Keep,
     guid: Guid,
 ) -> Result<(), BackendError> {
-    if backend.live(volume)?.is_none()
+    // A volume whose log is lost is writable, but has no live directory to give.
+    if (backend.log_directory(volume)?.is_none() && backend.live(volume)?.is_none())
         || backend.branches(volume)?.iter().any(|branch| branch.name == keep.name)
         || backend.branch(volume, keep)?.is_some()
     {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::model::{InitialContent, ServiceSpec, VolumePart, VolumeSpec};
 
-use super::services;
+use super::{log_directory, services};
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
 use crate::agent::service::{bundles, gate};
@@ -63,6 +63,7 @@ pub(super) async fn prepare(
         }
         let permit = permit_or_restart(cx, volume.id, |_| true)?;
         services::stop_all(cx, volume.id, &permit).await?;
+        log_directory::join(cx, volume.id).await?;
         let (gate, id, path) = (Arc::clone(&cx.layout_gate), volume.id, root.to_owned());
         let member = service.options().root_member.clone();
         let made =

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::announce::still_held;
 use super::one_off::quiesce::{freezer, unlisted};
-use super::{emptying, members, storage};
+use super::{emptying, log_directory, members, storage};
 use crate::agent::context::error::StepError;
 use crate::agent::context::{Context, sessions};
 use crate::agent::service::{bundles, gate, images, pairs, secrets, updates};
@@ -170,6 +170,7 @@ async fn start_as(
     let folder = if is_deferred { folder } else { changed?.unwrap_or(folder) };
     Box::pin(emptying::if_requested(cx, volume, service, &folder)).await?;
     members::prepare(cx, spec, service, &folder).await?;
+    Box::pin(log_directory::reconcile(cx, spec)).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;
     if let Some(wanted) = launch.wanted_as.clone() {

@@ -13,6 +13,7 @@ use flocker_base::sync::locked;
 use super::scope::Use;
 use super::{
     CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, confirm, restore_points, unless_interrupted,
+    volume_show,
 };
 use crate::api::{
     ApiError, ErrorCode, FilePath, FileRequest, Listing, Progress, VolumeChanged, VolumeEdit,
@@ -196,9 +197,8 @@ pub(in crate::cli) async fn volume(context: &Context, command: Volume) -> Result
         Volume::Show(One { volume }) => {
             let volume = context.name_of(&volume, Use::Read).await?;
             match ask(context, VolumeRequest::Show { volume }, NOTHING_CHANGED).await? {
-                VolumeReply::Details(details) if context.json() => output::document(*details),
                 VolumeReply::Details(details) => {
-                    output::result(&crate::render::volume(&details, &context.style()))
+                    Box::pin(volume_show::run(context, *details)).await
                 }
                 _ => Err(nonsense()),
             }

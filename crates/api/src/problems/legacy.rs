@@ -33,6 +33,7 @@ impl From<Status> for StatusReport {
             member_volumes,
             operation_records: Vec::new(),
             primaries: BTreeMap::new(),
+            log_directories: Vec::new(),
         }
     }
 }

@@ -13,6 +13,7 @@ use super::service::Service;
 use super::translate::Definitions;
 use super::volumes::Volumes;
 use super::{members, name_of, section, service};
+use crate::log_directory::LogDirectory;
 use crate::project::{self, FileMount, LocalFiles, Origin, Storage, VolumeSource};
 use crate::{ServiceDraft, VolumeDraft, read};
 
@@ -77,6 +78,7 @@ pub(super) fn assign(
         let is_shared = |key: &Name| users.get(key).is_some_and(|users| users.len() > 1);
         attach(draft, &parts[name], is_shared, assigner.log);
         choose_storage(draft, &parts[name], &assigner.volumes, assigner.log);
+        choose_log_directory(draft, &parts[name], &assigner.volumes, assigner.log);
     }
     let storage = Storage { volumes: assigner.volumes.sources, ..assigner.storage };
     (assigner.volumes.drafts, storage)
@@ -110,6 +112,35 @@ fn choose_storage(
                 );
             }
             Some(options) => options.change_behaviour(|it| it.plain_directory = Some(*is_plain)),
+        }
+    }
+}
+
+/// Does the same for the `log-directory` of a volume that the service can write to.
+fn choose_log_directory(
+    draft: &mut ServiceDraft,
+    parts: &[(Mount, Wanted)],
+    volumes: &Volumes,
+    log: &mut Log,
+) {
+    let mut chosen = None;
+    for (mount, Wanted { line, path, .. }) in parts.iter().filter(|(mount, _)| !mount.read_only) {
+        let Some(VolumePart { member: Some(key), subpath, .. }) = mount.part() else { continue };
+        let Some(directory) = volumes.log_directories.get(key) else { continue };
+        let below = Path::new(directory).strip_prefix(subpath).ok().and_then(Path::to_str);
+        let Some(below) = below.filter(|below| !below.is_empty()) else {
+            log.note(*line, path, "the volume's 'log-directory' is not below this 'subpath'");
+            continue;
+        };
+        if *chosen.get_or_insert(key) != key {
+            let what = "only one volume of a service can have a 'log-directory'";
+            log.refuse(*line, path, what, "choose one");
+        } else if let Some(options) = draft.engine.options_mut() {
+            let label = LogDirectory { mount: mount.target.clone(), path: below.to_owned() };
+            options.set_label(LogDirectory::LABEL, serde_json::to_string(&label).ok());
+        } else {
+            let what = "'log-directory' needs a service with 'image'";
+            log.refuse(*line, path, what, "remove the key from the volume");
         }
     }
 }

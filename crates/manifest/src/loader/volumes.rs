@@ -10,6 +10,7 @@ use super::mirrors::Writer;
 use super::name_of;
 use super::section::{self, Section};
 use crate::keys::VOLUME_FLOCKER;
+use crate::log_directory::{self, MAX_PATH};
 use crate::policy::{self, HOOK_TIMES, MAX_REPLICAS};
 use crate::project::VolumeSource;
 use crate::read::{self, DAY_MS};
@@ -29,6 +30,8 @@ pub(super) struct Volumes {
     pub(super) binds: BTreeMap<Name, String>,
     /// Those that choose a storage, and whether that is a plain directory.
     pub(super) plain: BTreeMap<Name, bool>,
+    /// The `log-directory` of those that have one.
+    pub(super) log_directories: BTreeMap<Name, String>,
     /// Those that only one service writes.
     pub(super) writers: BTreeMap<Name, Writer>,
     /// Those whose `name` is their key. That counts as no name, unless another key has it too.
@@ -62,6 +65,10 @@ impl Volumes {
             }
             self.writers.insert(key.clone(), Writer { service, line, path });
         }
+        let is_in_pool = device.is_none() && is_plain != Some(true);
+        if let Some(directory) = read_log_directory(&mut own, is_in_pool, log) {
+            self.log_directories.insert(key.clone(), directory);
+        }
         draft.policy = policy(own, log);
         if is_plain == Some(true) && draft.policy.size > Some(0) {
             log.note(line, &path, "'size' is reported, but not enforced, with 'storage: dir'");
@@ -92,6 +99,25 @@ impl Volumes {
             }
         }
     }
+}
+
+fn read_log_directory(fields: &mut Section, is_in_pool: bool, log: &mut Log) -> Option<String> {
+    let (written, line) = fields.located("log-directory", log)?;
+    let path = fields.at("log-directory");
+    let directory = written.trim_start_matches("./").trim_end_matches('/');
+    if !is_in_pool {
+        log.refuse(line, &path, "the volume is not in a pool", "remove 'log-directory'");
+        return None;
+    }
+    if !log_directory::is_valid(directory) {
+        let what = format!("'{}' is not a directory within the volume", read::shown(&written));
+        let hint = format!(
+            "write a path of up to {MAX_PATH} bytes from the volume's root, such as pg_wal"
+        );
+        log.refuse(line, &path, what, &hint);
+        return None;
+    }
+    Some(directory.to_owned())
 }
 
 /// A volume's `x-flocker`.

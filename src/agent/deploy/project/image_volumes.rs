@@ -163,7 +163,11 @@ impl Resolver<'_> {
     }
 
     /// The target of the mount that contains a path, and whether it is populated from the image.
-    fn innermost_mount(&self, draft: &ServiceDraft, path: &str) -> Option<(String, bool)> {
+    pub(super) fn innermost_mount(
+        &self,
+        draft: &ServiceDraft,
+        path: &str,
+    ) -> Option<(String, bool)> {
         let path = Path::new(path);
         let options = draft.engine.options();
         let mirrors = options.mirrors().reads;

@@ -198,6 +198,7 @@ fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
         "storage",
         setup.plain_directory.map(|it| if it { "dir" } else { "pool" }.to_owned()),
     );
+    lines.add_some("log-directory", options.log_directory().map(|directory| directory.path));
     lines.add_some("default variables", has_variables.then(|| "HOST, PORT, links".to_owned()));
     for dependency in &options.depends_on {
         let optional = if setup.optional.contains(&dependency.service) { ", optional" } else { "" };

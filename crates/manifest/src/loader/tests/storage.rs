@@ -193,3 +193,26 @@ fn a_file_of_the_project_is_read_through_its_absolute_path() {
     let guess = crate::recognition::Guess::of(service(&project, "b").engine.options());
     assert_eq!(json!(guess.primary), "a");
 }
+
+#[test]
+fn a_log_directory_is_a_path_within_one_volume_of_the_pool() {
+    let text = "
+services:
+  a: {image: a, volumes: ['v:/data', 'w:/more']}
+  b: {image: b, volumes: [{source: v, target: /b, volume: {subpath: pg}}]}
+  c: {image: c, volumes: ['v:/data:ro']}
+volumes: {v: {x-flocker: {log-directory: ./pg/wal/}}, w: {}}
+";
+    let loaded = project(&[("compose.yaml", text)]);
+    let of = |name| crate::log_directory::LogDirectory::of(service(&loaded, name).engine.options());
+    assert_eq!(
+        json!([of("a"), of("b"), of("c")]),
+        json!([{"mount": "/data", "path": "pg/wal"}, {"mount": "/b", "path": "wal"}, null])
+    );
+    let refusal = |from, to: &str| one(&text.replace(from, to)).expect_err(to).concat();
+    for path in ["/wal", ".", "''", "a/../..", ".flocker-group", r#""a\tb""#, &"x".repeat(256)] {
+        assert!(refusal("./pg/wal/", path).contains("log-directory"), "{path}");
+    }
+    assert!(refusal("./pg/wal/", "wal, storage: dir").contains("not in a pool"));
+    assert!(refusal("w: {}", "w: {x-flocker: {log-directory: wal}}").contains("only one volume"));
+}
