@@ -10,6 +10,7 @@ mod capacity;
 pub(crate) mod certificate;
 pub(crate) mod control_plane;
 pub(crate) mod data_dialer;
+pub(crate) mod data_thread;
 pub(crate) mod detour;
 pub(crate) mod docker;
 mod external_ca;

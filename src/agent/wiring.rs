@@ -55,7 +55,7 @@ async fn data_endpoint(
     let config = EndpointConfig::data(SocketAddr::new(options.bind, options.data_port));
     let thread = DataThread::start().await?;
     let mut lane = RequestLane::on(thread.handle().clone());
-    lane.ack_threshold = crate::agent::node::data_thread::experiment("ACKS", ACK_THRESHOLD);
+    lane.ack_threshold = ACK_THRESHOLD;
     let bound = Endpoint::bind_with_lane(&config, &state_dir.identity.to_quic(), clock, Some(lane));
     Ok((bound.map_err(in_use)?, thread))
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
-use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use tokio::runtime::Handle;
 
 use crate::error::QuicError;
 
@@ -21,6 +22,8 @@ const SMALLEST_MTU: u16 = 1200;
 const LARGEST_MTU: u16 = 6500;
 /// What a client may send before it is known to be a peer: enough for a request to join.
 pub(crate) const STRANGER_WINDOW: u32 = 64 * 1024;
+/// How long a peer may delay an acknowledgement on a [`RequestLane`]. A congestion window below the threshold waits for it.
+const MAX_ACK_DELAY: Duration = Duration::from_millis(5);
 
 /// What an endpoint is for. The two never share a socket, so that data can't delay control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +66,40 @@ impl Lane {
 
     pub(crate) const fn of(id_len: usize) -> Self {
         if id_len == Self::Requests.id_len() { Self::Requests } else { Self::Bulk }
+    }
+}
+
+/// How an endpoint runs its [connections for requests](crate::Peers::connection_for_requests).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RequestLane {
+    /// Drives them, and reads the endpoint's socket.
+    pub runtime: Handle,
+    /// How many packets a peer may leave unacknowledged, so that its response can carry the acknowledgement.
+    pub ack_threshold: u32,
+}
+
+impl RequestLane {
+    /// On this runtime, with QUIC's default threshold of 1.
+    #[must_use]
+    pub const fn on(runtime: Handle) -> Self {
+        Self { runtime, ack_threshold: 1 }
+    }
+
+    /// As [`EndpointConfig::transport`].
+    pub(crate) fn transport(
+        &self,
+        config: &EndpointConfig,
+        stranger: bool,
+    ) -> Result<Arc<TransportConfig>, QuicError> {
+        let mut transport = config.transport(stranger, Lane::Requests)?;
+        if self.ack_threshold != 1 {
+            let mut acks = AckFrequencyConfig::default();
+            acks.ack_eliciting_threshold(self.ack_threshold.into())
+                .max_ack_delay(Some(MAX_ACK_DELAY));
+            transport.ack_frequency_config(Some(acks));
+        }
+        Ok(Arc::new(transport))
     }
 }
 
@@ -236,7 +273,7 @@ impl EndpointConfig {
         &self,
         stranger: bool,
         lane: Lane,
-    ) -> Result<Arc<TransportConfig>, QuicError> {
+    ) -> Result<TransportConfig, QuicError> {
         let stream_window = match lane {
             Lane::Bulk => self.stream_window,
             Lane::Requests => self.request_window,
@@ -271,7 +308,7 @@ impl EndpointConfig {
             .mtu_discovery_config(Some(mtu))
             .datagram_receive_buffer_size(None)
             .enable_segmentation_offload(true);
-        Ok(Arc::new(transport))
+        Ok(transport)
     }
 }
 

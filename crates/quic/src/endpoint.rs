@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
-use crate::config::{EndpointConfig, Lane, Purpose};
+use crate::config::{EndpointConfig, Lane, Purpose, RequestLane};
 use crate::connection::{CloseCode, Connection, canonical, leaf, network_of};
 use crate::error::{DialFailure, QuicError};
 use crate::handshakes::Handshakes;
@@ -98,9 +98,24 @@ impl Endpoint {
         identity: &Identity,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, QuicError> {
+        Self::bind_with_lane(config, identity, clock, None)
+    }
+
+    /// [`Self::bind_with_clock`], with settings for the connections for requests. The caller's runtime drives all others.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub fn bind_with_lane(
+        config: &EndpointConfig,
+        identity: &Identity,
+        clock: Arc<dyn Clock>,
+        lane: Option<RequestLane>,
+    ) -> Result<Self, QuicError> {
         config.validate()?;
         names_its_store(identity)?;
         let runtime = Handle::try_current().map_err(|_none| QuicError::NoRuntime)?;
+        let lane = lane.unwrap_or_else(|| RequestLane::on(runtime.clone()));
+        let _entered = lane.runtime.enter();
         let failed = |action| {
             let at = config.bind;
             move |source| QuicError::Socket { action, at, source: Arc::new(source) }
@@ -112,7 +127,8 @@ impl Endpoint {
         let admission = Arc::new(Authenticator {
             store: identity.store,
             config: config.clone(),
-            requests: RwLock::new(for_requests(config, &server)?),
+            requests: RwLock::new(for_requests(config, &lane, &server)?),
+            lane: lane.clone(),
             refusals: Refusals::default(),
         });
         let socket = socket::bind(config.bind, config.socket_buffer)?;
@@ -135,7 +151,7 @@ impl Endpoint {
                 clock,
                 client: RwLock::new(client),
                 seeker: RwLock::new(seeker),
-                requests: config.transport(false, Lane::Requests)?,
+                requests: lane.transport(config, false)?,
                 runtime,
                 admission,
                 handshakes: Mutex::new(Handshakes::new()),
@@ -178,7 +194,7 @@ impl Endpoint {
         let (config, clock) = (&inner.config, &inner.clock);
         let client = client_side(config, tls::client(identity, config.purpose, clock)?)?;
         let seeker = client_side(config, tls::seeker(identity, config.purpose, clock)?)?;
-        let requests = for_requests(config, &server)?;
+        let requests = for_requests(config, &inner.admission.lane, &server)?;
         inner.quic.set_server_config(Some(server));
         *inner.admission.requests.write().unwrap_or_else(PoisonError::into_inner) = requests;
         *inner.client.write().unwrap_or_else(PoisonError::into_inner) = client;
@@ -226,11 +242,13 @@ impl Endpoint {
             client.transport_config(Arc::clone(&self.inner.requests));
             client.initial_dst_cid_provider(Arc::new(id));
         }
-        let connecting = self
-            .inner
-            .quic
-            .connect_with(client, at, &server_name(to))
-            .map_err(|e| failed(DialFailure::Local(e.to_string())))?;
+        let connecting = {
+            // quinn starts the connection's task on the current runtime.
+            let _entered =
+                (lane == Lane::Requests).then(|| self.inner.admission.lane.runtime.enter());
+            self.inner.quic.connect_with(client, at, &server_name(to))
+        };
+        let connecting = connecting.map_err(|e| failed(DialFailure::Local(e.to_string())))?;
         let work = async {
             let quic = connecting.await?;
             await_welcome(&quic).await?;
@@ -377,7 +395,7 @@ fn server_side(
     let crypto = tls::server(identity, config.purpose, config.admit_joiners, clock)?;
     let mut server = ServerConfig::with_crypto(crypto);
     server
-        .transport_config(config.transport(true, Lane::Bulk)?)
+        .transport_config(config.transport(true, Lane::Bulk)?.into())
         .max_incoming(config.max_handshakes.saturating_mul(4))
         .incoming_buffer_size(32 << 10)
         .incoming_buffer_size_total(16 << 20);
@@ -387,10 +405,11 @@ fn server_side(
 /// The same for those who connect for requests.
 fn for_requests(
     config: &EndpointConfig,
+    lane: &RequestLane,
     server: &ServerConfig,
 ) -> Result<Arc<ServerConfig>, QuicError> {
     let mut server = server.clone();
-    server.transport_config(config.transport(true, Lane::Requests)?);
+    server.transport_config(lane.transport(config, true)?);
     Ok(Arc::new(server))
 }
 
@@ -400,7 +419,7 @@ fn client_side(
     crypto: Arc<QuicClientConfig>,
 ) -> Result<ClientConfig, QuicError> {
     let mut client = ClientConfig::new(crypto);
-    client.transport_config(config.transport(false, Lane::Bulk)?);
+    client.transport_config(config.transport(false, Lane::Bulk)?.into());
     Ok(client)
 }
 

@@ -170,7 +170,7 @@ pub async fn connect_to_join(
             source: Arc::new(source),
         })?;
     let mut config = ClientConfig::new(tls::joiner(ca_fingerprint)?);
-    config.transport_config(settings.transport(true, Lane::Bulk)?);
+    config.transport_config(settings.transport(true, Lane::Bulk)?.into());
     // The name is for TLS's form only: which node answers does not matter.
     let connecting = endpoint
         .connect_with(config, at, "join.node.flocker")

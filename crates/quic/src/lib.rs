@@ -16,7 +16,7 @@
 //! join
 //! connection tls socket
 //! config runtime
-//! error identity batch
+//! error identity batch udp
 //! congestion frame handshakes probe refusals
 //! ```
 //!
@@ -48,13 +48,14 @@ mod refusals;
 mod runtime;
 mod socket;
 mod tls;
+mod udp;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use config::{EndpointConfig, Purpose};
+pub use config::{EndpointConfig, Purpose, RequestLane};
 pub use connection::{CloseCode, Connection, REMOVED, RecvStream, SendStream, network_of};
 pub use endpoint::{Accepted, Endpoint};
 pub use error::{DialFailure, QuicError};

@@ -17,6 +17,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
 use crate::batch::Batch;
+use crate::udp::Udp;
 
 /// After so many datagrams quinn yields though it has more.
 const ROUND_DATAGRAMS: usize = 20;
@@ -54,7 +55,7 @@ impl Runtime for Batching {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Socket(TokioRuntime.wrap_udp_socket(socket)?)))
+        Ok(Arc::new(Socket(Arc::new(Udp::new(socket)?))))
     }
 
     fn now(&self) -> Instant {

@@ -127,6 +127,10 @@ pub(super) async fn probe(cx: &Context, node: StoreId, at: SocketAddrV4) -> Opti
 }
 
 pub(super) async fn send_packets(cx: Arc<Context>) -> anyhow::Result<()> {
+    cx.dialer.thread().run(Box::pin(route_packets(Arc::clone(&cx)))).await?
+}
+
+async fn route_packets(cx: Arc<Context>) -> anyhow::Result<()> {
     let next_hop = |to| {
         let directory = cx.network.directory.borrow();
         match directory.endpoint(to) {

@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
 use super::control_plane::ControlPlane;
+use super::data_thread::DataThread;
 use super::detour::{self, Header};
 use crate::api::Duplex;
 
@@ -97,6 +98,7 @@ pub(crate) struct DataDialer {
     map: Map,
     /// Where connections live, whoever asks for a stream first.
     home: Handle,
+    thread: DataThread,
     /// For each peer without a direct link, the node that passes streams on to it.
     detours: Arc<Mutex<BTreeMap<StoreId, StoreId>>>,
 }
@@ -108,9 +110,14 @@ impl std::fmt::Debug for DataDialer {
 }
 
 impl DataDialer {
-    pub(crate) fn new(peers: Peers, plane: &ControlPlane) -> Self {
+    pub(crate) fn new(peers: Peers, plane: &ControlPlane, thread: DataThread) -> Self {
         let (admission, map) = (Arc::clone(&plane.standing.admission), plane.map.clone());
-        Self { peers, admission, map, home: Handle::current(), detours: Arc::default() }
+        Self { peers, admission, map, home: Handle::current(), thread, detours: Arc::default() }
+    }
+
+    /// The thread that drives the connections for requests.
+    pub(crate) const fn thread(&self) -> &DataThread {
+        &self.thread
     }
 
     /// Has the connection made over which requests will soon go to this node, so that none waits for it.

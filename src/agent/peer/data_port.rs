@@ -170,7 +170,18 @@ async fn serve_detour(
     Ok(())
 }
 
-async fn dispatch(from: StoreId, kind: StreamKind, mut stream: DataStream, services: &DataPort) {
+/// Serves packets and forwarded requests on the thread that drives their connection.
+async fn dispatch(from: StoreId, kind: StreamKind, stream: DataStream, services: &DataPort) {
+    let owned = DataPort::of(&services.cx, &services.admission);
+    let serving = Box::pin(async move { serve_kind(from, kind, stream, &owned).await });
+    if !matches!(kind, StreamKind::Packets | StreamKind::Forward | StreamKind::Udp) {
+        serving.await;
+    } else if let Err(error) = services.cx.dialer.thread().run(serving).await {
+        tracing::error!(%error, "a data stream's task failed");
+    }
+}
+
+async fn serve_kind(from: StoreId, kind: StreamKind, mut stream: DataStream, services: &DataPort) {
     match kind {
         StreamKind::Replicate => services.cx.replicator.serve(from, Box::new(stream)).await,
         StreamKind::Forward => services.cx.proxy.serve_forwarded(from, Box::new(stream)).await,

@@ -10,7 +10,7 @@ use quinn::{Incoming, ServerConfig, VarInt};
 use tokio::io::AsyncWriteExt as _;
 
 use super::{Accepted, WELCOME};
-use crate::config::{EndpointConfig, Lane};
+use crate::config::{EndpointConfig, Lane, RequestLane};
 use crate::connection::{CloseCode, Connection, canonical, leaf};
 use crate::identity::store_of_certificate;
 use crate::join::JoinerConnection;
@@ -23,6 +23,7 @@ pub(super) struct Authenticator {
     pub(super) config: EndpointConfig,
     /// How those are met that connect for requests.
     pub(super) requests: RwLock<Arc<ServerConfig>>,
+    pub(super) lane: RequestLane,
     pub(super) refusals: Refusals,
 }
 
@@ -36,7 +37,12 @@ impl Authenticator {
                 Lane::Requests => {
                     let server =
                         self.requests.read().unwrap_or_else(PoisonError::into_inner).clone();
-                    incoming.accept_with(server)?.await
+                    let connecting = {
+                        // quinn starts the connection's task on the current runtime.
+                        let _entered = self.lane.runtime.enter();
+                        incoming.accept_with(server)?
+                    };
+                    connecting.await
                 }
             }
         };

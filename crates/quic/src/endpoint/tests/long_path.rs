@@ -1,4 +1,4 @@
-//! One stream over a long, fast path with a drop-tail queue, in virtual time and without sockets.
+//! Streams over a long, fast path with a drop-tail queue, in virtual time and without sockets.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -127,26 +127,33 @@ impl Host {
     }
 }
 
+/// A sender that has dialled a receiver.
+fn hosts(start: Instant, [sending, receiving]: [Arc<TransportConfig>; 2]) -> (Host, Host) {
+    let (ca, config) = (cluster(), EndpointConfig::data(loopback()));
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+    let mut server = server_side(&config, &ca.identity(store(2)), &clock).expect("valid");
+    server.transport_config(receiving);
+    let crypto = tls::client(&ca.identity(store(1)), config.purpose, &clock).expect("valid");
+    let mut client = ClientConfig::new(crypto);
+    client.transport_config(sending);
+    let mut sender = Host::new(start, None);
+    let dialled = sender.endpoint.connect(start, client, ADDRESS, &server_name(store(2)));
+    sender.connection = Some(dialled.expect("dialled"));
+    (sender, Host::new(start, Some(server)))
+}
+
 /// Sends so many bytes with the settings of a data endpoint, changed for the sender.
 fn transfer(
     path: Path,
     length: usize,
     change: impl FnOnce(&mut TransportConfig),
 ) -> Result<Outcome, ConnectionError> {
-    let (ca, config) = (cluster(), EndpointConfig::data(loopback()));
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let transport = || config.transport(false, Lane::Bulk).expect("valid");
-    let mut server = server_side(&config, &ca.identity(store(2)), &clock).expect("valid");
-    server.transport_config(transport());
-    let crypto = tls::client(&ca.identity(store(1)), config.purpose, &clock).expect("valid");
-    let (mut client, mut changed) = (ClientConfig::new(crypto), transport());
-    change(Arc::get_mut(&mut changed).expect("not shared"));
-    client.transport_config(changed);
-
+    let transport =
+        || EndpointConfig::data(loopback()).transport(false, Lane::Bulk).expect("valid");
+    let mut changed = transport();
+    change(&mut changed);
     let start = tokio::time::Instant::now().into_std();
-    let (mut sender, mut receiver) = (Host::new(start, None), Host::new(start, Some(server)));
-    let dialled = sender.endpoint.connect(start, client, ADDRESS, &server_name(store(2)));
-    sender.connection = Some(dialled.expect("dialled"));
+    let (mut sender, mut receiver) = hosts(start, [changed, transport()].map(Arc::new));
     let (mut data, mut stream, mut received) = (Bytes::from(vec![0; length]), None, 0);
     let mut elapsed = Duration::ZERO;
     while received < length {
@@ -194,4 +201,39 @@ fn a_path_with_random_loss_is_filled_without_flooding_its_queue() {
     let path = Path { bytes_per_second, round_trip: ms(80), queue: ms(80), loss: 1000 };
     let cubic = transfer(path, length, plain_cubic).expect("it arrives");
     assert!(cubic.took > ms(12_000), "{cubic:?}");
+}
+
+#[tokio::test]
+async fn the_losses_of_a_bulk_stream_do_not_stall_requests_on_another() {
+    let ms = Duration::from_millis;
+    let path = Path { bytes_per_second: 12_500_000, round_trip: ms(20), queue: ms(20), loss: 1000 };
+    let lane = RequestLane { ack_threshold: 8, ..RequestLane::on(Handle::current()) };
+    let transport = lane.transport(&EndpointConfig::data(loopback()), false).expect("valid");
+    let start = tokio::time::Instant::now().into_std();
+    let (mut sender, mut receiver) = hosts(start, [Arc::clone(&transport), transport]);
+    let mut data = Bytes::from(vec![0; 64 << 20]);
+    let [mut bulk, mut requests] = [None; 2];
+    let mut sent = VecDeque::new();
+    let mut delays = Vec::new();
+    let mut progress = Vec::new();
+    for tick in 0..80_000 {
+        let now = start + TICK * tick;
+        sender.receive(now, &mut receiver);
+        // One byte every 10 ms, after slow start.
+        if tick >= 20_000 && tick % 200 == 0 {
+            sender.write(&mut requests, &mut Bytes::from_static(b"?"));
+            sent.push_back(now);
+        }
+        sender.write(&mut bulk, &mut data);
+        sender.send(now, path).expect("connected");
+        receiver.receive(now, &mut sender);
+        progress.extend((receiver.read(bulk) > 0).then_some(now));
+        delays.extend(sent.drain(..receiver.read(requests)).map(|at| now - at));
+        receiver.send(now, path).expect("connected");
+    }
+    let stalls = progress.windows(2).filter(|pair| pair[1] - pair[0] >= path.round_trip).count();
+    assert!(stalls >= 10, "the bulk stream stalled only {stalls} times");
+    // A retransmission arrives after one and a half round trips at best.
+    let late = delays.iter().filter(|delay| **delay >= ms(30)).count();
+    assert!(delays.len() > 290 && late <= 6, "{late} of {} requests were late", delays.len());
 }
