@@ -37,6 +37,7 @@ pub fn packets(input: &[u8]) {
     let (mut stream, mut consumed) = (input.into(), 0);
     while let Ok(Some(frame)) = tunnel::next_frame(&mut stream) {
         consumed += 4 + frame.len();
+        packet::flow_hash(&frame);
         if let Some(ends) = packet::tcp_addresses(&frame) {
             assert_eq!(Some(ends.map(|it| *it.ip())), packet::addresses(&frame));
         }

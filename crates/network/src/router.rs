@@ -192,7 +192,7 @@ impl Router {
             .enter(netlink::Socket::netfilter)
             .and_then(Queue::bind)
             .map_err(needs("nfnetlink_queue"))?;
-        let tunnel = Arc::new(Tunnel::new(namespace.enter(|| tun::open("tunnel"))?)?);
+        let tunnel = Arc::new(Tunnel::new(namespace.enter(|| tun::open("tunnel"))?));
         namespace.sysctl("ipv4/conf/tunnel/rp_filter", "0")?;
         let socket = transparent(&namespace, Type::STREAM)?;
         socket.set_reuse_address(true)?;

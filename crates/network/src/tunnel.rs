@@ -1,7 +1,9 @@
-//! Carries packets between routers. Each container has a stream and a queue for each node that it sends
-//! to, so one that floods loses only its own packets. A packet follows its length (4 bytes, big-endian).
+//! Carries packets between routers. Each container has its own streams and queues to each node, so one that floods
+//! loses only its own packets. It has two, so that its busy flows do not delay its sparse ones. A packet follows its
+//! length (4 bytes, big-endian).
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
@@ -11,16 +13,24 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use flocker_base::StoreId;
 use flocker_base::sync::locked;
-use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncRead, AsyncReadExt as _, Interest};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
+mod flows;
+
+use self::flows::{Class, Flows};
 use crate::kernel::tun::HEADER_BYTES;
 use crate::packet;
 
 const MAX_PACKET_BYTES: usize = HEADER_BYTES + (1 << 16);
 const MAX_QUEUED_BYTES: usize = 2 << 20;
+/// So much is read from the device before other tasks run.
+const TURN_BYTES: usize = 128 << 10;
+const TURN_PACKETS: usize = 64;
+/// So much is read from a stream before the next packet's length is known.
+const READ_AHEAD_BYTES: usize = 8 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where a packet goes.
@@ -62,11 +72,11 @@ impl Outbox {
 
 /// A router's TUN device.
 #[derive(Debug)]
-pub struct Tunnel(AsyncFd<OwnedFd>);
+pub struct Tunnel(OwnedFd);
 
 impl Tunnel {
-    pub(crate) fn new(device: OwnedFd) -> io::Result<Self> {
-        crate::kernel::readable(device).map(Self)
+    pub(crate) const fn new(device: OwnedFd) -> Self {
+        Self(device)
     }
 
     /// Sends the router's packets for ever. `carry` writes an outbox to a new stream until either ends.
@@ -81,34 +91,26 @@ impl Tunnel {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (mut outboxes, mut streams) = (HashMap::<_, Arc<Outbox>>::new(), JoinSet::new());
-        let mut buffer = vec![0; MAX_PACKET_BYTES];
+        // Registered here, so that a packet wakes the caller's runtime and no other.
+        let device = crate::kernel::readable(self.0.try_clone()?)?;
+        let mut sender = Sender::new();
+        let mut streams = JoinSet::new();
         loop {
-            let read = |device: &OwnedFd| Ok(rustix::io::read(device, &mut buffer[..])?);
-            let length = self.0.async_io(Interest::READABLE, read).await?;
+            let mut readable = poll_fn(|cx| device.poll_read_ready(cx)).await?;
             while let Some(ended) = streams.try_join_next() {
-                outboxes.remove(&ended?);
+                sender.outboxes.remove(&ended?);
             }
-            let packet = &buffer[..length];
-            let Some([from, to]) = packet.get(HEADER_BYTES..).and_then(packet::addresses) else {
-                continue;
-            };
-            match next_hop(to) {
-                NextHop::Node(node) => {
-                    let open = || {
-                        let outbox = Arc::<Outbox>::default();
-                        let carrying = carry(node, Arc::clone(&outbox));
-                        streams.spawn(async move {
-                            carrying.await;
-                            (from, node)
-                        });
-                        outbox
-                    };
-                    outboxes.entry((from, node)).or_insert_with(open).push(packet);
-                }
-                // The router's rules reject what would enter the tunnel again.
-                NextHop::Gone => self.deliver(packet),
-                NextHop::Unknown => {}
+            let turn = sender.turn(self, &next_hop, &mut |key, outbox| {
+                let carrying = carry(key.node, outbox);
+                streams.spawn(async move {
+                    carrying.await;
+                    key
+                });
+            });
+            match turn {
+                Ok(()) => tokio::task::yield_now().await,
+                Err(rustix::io::Errno::AGAIN) => readable.clear_ready(),
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -132,17 +134,29 @@ impl Tunnel {
     ) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         loop {
-            buffer.reserve(MAX_PACKET_BYTES);
-            if stream.read_buf(&mut buffer).await? == 0 {
+            let wanted = self.deliver_frames(&mut buffer, &is_allowed)?;
+            if stream.read_buf(&mut (&mut buffer).limit(wanted)).await? == 0 {
                 return Ok(());
             }
-            while let Some(packet) = next_frame(&mut buffer)? {
-                let addresses = packet.get(HEADER_BYTES..).and_then(packet::addresses);
-                if addresses.is_none_or(|[from, _]| is_allowed(from)) {
-                    self.deliver(&packet);
-                }
+        }
+    }
+
+    /// Returns how much to read next. Stopping at the end of a packet empties the buffer, so that it is reused without a copy.
+    fn deliver_frames(
+        &self,
+        buffer: &mut BytesMut,
+        is_allowed: &dyn Fn(Ipv4Addr) -> bool,
+    ) -> io::Result<usize> {
+        while let Some(packet) = next_frame(buffer)? {
+            let addresses = packet.get(HEADER_BYTES..).and_then(packet::addresses);
+            if addresses.is_none_or(|[from, _]| is_allowed(from)) {
+                self.deliver(&packet);
             }
         }
+        let wanted =
+            next_length(buffer).map_or(READ_AHEAD_BYTES, |length| 4 + length - buffer.len());
+        buffer.reserve(wanted);
+        Ok(wanted)
     }
 
     /// The kernel validates the packet, and drops a malformed one.
@@ -151,8 +165,73 @@ impl Tunnel {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StreamKey {
+    from: Ipv4Addr,
+    class: Class,
+    node: StoreId,
+}
+
+/// Sorts the device's packets into outboxes. It is not generic, so that it is optimised with this crate.
+struct Sender {
+    outboxes: BTreeMap<StreamKey, Arc<Outbox>>,
+    flows: Flows,
+    started: Instant,
+    buffer: Vec<u8>,
+}
+
+impl Sender {
+    fn new() -> Self {
+        Self {
+            outboxes: BTreeMap::new(),
+            flows: Flows::new(),
+            started: Instant::now(),
+            buffer: vec![0; MAX_PACKET_BYTES],
+        }
+    }
+
+    /// Reads until the turn is over, or fails with `EAGAIN` once the device is empty.
+    fn turn(
+        &mut self,
+        tunnel: &Tunnel,
+        next_hop: &dyn Fn(Ipv4Addr) -> NextHop,
+        open: &mut dyn FnMut(StreamKey, Arc<Outbox>),
+    ) -> rustix::io::Result<()> {
+        let now = self.started.elapsed();
+        let mut spent = 0;
+        while spent < TURN_BYTES {
+            let length = rustix::io::read(&tunnel.0, &mut self.buffer[..])?;
+            spent += length.max(TURN_BYTES / TURN_PACKETS);
+            let packet = &self.buffer[..length];
+            let Some([from, to]) = packet.get(HEADER_BYTES..).and_then(packet::addresses) else {
+                continue;
+            };
+            match next_hop(to) {
+                NextHop::Node(node) => {
+                    let class = self.flows.classify(now, &packet[HEADER_BYTES..]);
+                    let key = StreamKey { from, class, node };
+                    let outbox = self.outboxes.entry(key).or_insert_with(|| {
+                        let outbox = Arc::<Outbox>::default();
+                        open(key, Arc::clone(&outbox));
+                        outbox
+                    });
+                    outbox.push(packet);
+                }
+                // The router's rules reject what would enter the tunnel again.
+                NextHop::Gone => tunnel.deliver(packet),
+                NextHop::Unknown => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn next_length(buffer: &[u8]) -> Option<usize> {
+    buffer.first_chunk().map(|length| u32::from_be_bytes(*length) as usize)
+}
+
 pub(crate) fn next_frame(buffer: &mut BytesMut) -> io::Result<Option<BytesMut>> {
-    match buffer.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
+    match next_length(buffer) {
         Some(length) if length > MAX_PACKET_BYTES => Err(io::ErrorKind::InvalidData.into()),
         Some(length) if buffer.len() >= 4 + length => {
             buffer.advance(4);
@@ -163,16 +242,4 @@ pub(crate) fn next_frame(buffer: &mut BytesMut) -> io::Result<Option<BytesMut>> 
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_full_outbox_drops_whole_packets() {
-        let outbox = Outbox::default();
-        (0..100).for_each(|byte| outbox.push(&vec![byte; 1 << 16]));
-        let mut frames = BytesMut::from(outbox.take().await.expect("frames"));
-        let firsts =
-            std::iter::from_fn(|| next_frame(&mut frames).expect("well-formed")).map(|it| it[0]);
-        assert!(firsts.eq(0..32) && frames.is_empty());
-    }
-}
+mod tests;
