@@ -47,17 +47,22 @@ use crate::names::Names;
 /// The packets that a peer may leave unacknowledged on a connection for requests.
 const ACK_THRESHOLD: u32 = 8;
 
-async fn data_endpoint(
+async fn data_port(
     options: &UpOptions,
     state_dir: &StateDir,
-    clock: Arc<dyn Clock>,
-) -> Result<(Endpoint, DataThread)> {
+    plane: &ControlPlane,
+    clock: &Arc<dyn Clock>,
+) -> Result<(Endpoint, Peers, DataDialer)> {
     let config = EndpointConfig::data(SocketAddr::new(options.bind, options.data_port));
     let thread = DataThread::start().await?;
     let mut lane = RequestLane::on(thread.handle().clone());
     lane.ack_threshold = ACK_THRESHOLD;
-    let bound = Endpoint::bind_with_lane(&config, &state_dir.identity.to_quic(), clock, Some(lane));
-    Ok((bound.map_err(in_use)?, thread))
+    let identity = state_dir.identity.to_quic();
+    let endpoint = Endpoint::bind_with_lane(&config, &identity, Arc::clone(clock), Some(lane))
+        .map_err(in_use)?;
+    let peers = Peers::new(endpoint.clone(), plane.book.data());
+    let dialer = DataDialer::new(peers.clone(), plane, thread);
+    Ok((endpoint, peers, dialer))
 }
 
 /// Builds the context on top of the control plane. `open_engine` yields the engine and its guard;
@@ -73,9 +78,7 @@ pub(crate) async fn build_context(
     let clock = Arc::clone(&platform.clock);
     let (wake, masters) = (Arc::<Wake>::default(), Arc::<masters::Masters>::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
-    let (endpoint, thread) = data_endpoint(options, state_dir, Arc::clone(&clock)).await?;
-    let data_peers = Peers::new(endpoint.clone(), plane.book.data());
-    let dialer = DataDialer::new(data_peers.clone(), plane, thread);
+    let (endpoint, data_peers, dialer) = data_port(options, state_dir, plane, &clock).await?;
     let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
     let replicator = replicator(options, storage, fence, &dialer, &clock, random.random())?;
     let (engine, guard, admitted) = open_engine.await?;
