@@ -3,6 +3,7 @@
 import json
 import os
 import select
+import select
 import signal
 import subprocess
 import sys
@@ -49,6 +50,14 @@ def retry(attempt: Callable[..., T], *arguments: object) -> T:
         time.sleep(2)
 
 
+def kill_and_wait(pid: int) -> None:
+    """A killed process keeps its sockets until its system calls have returned."""
+    process = os.pidfd_open(pid)
+    signal.pidfd_send_signal(process, signal.SIGKILL)
+    select.select([process], [], [])
+    os.close(process)
+
+
 class Host:
     def __init__(self, number: int) -> None:
         self.number, self.name = number, f"host-{number}"
@@ -77,7 +86,7 @@ class Host:
             self.launcher = subprocess.Popen(self.launch, env=self.environment, stdout=log, stderr=log).pid
 
     def kill_agent(self) -> None:
-        os.kill(self.agent(), signal.SIGKILL)
+        kill_and_wait(self.agent())
 
     def disconnect(self) -> None:
         run("ip", "link", "set", self.cable, "down")
