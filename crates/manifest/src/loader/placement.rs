@@ -24,22 +24,22 @@ const ALWAYS_MET: [&str; 6] = [
     "node.platform.os!=windows",
 ];
 
-/// Reads the top-level `x-flocker`. It may hold other keys: files have always been free to keep a YAML anchor there.
+/// Reads the top-level `x-flocker`. Nothing in it is an error, because earlier releases accept any YAML there.
 pub(super) fn is_spread(own: &Node, log: &mut Log) -> bool {
-    let mut fields = Section::open(own.clone(), "x-flocker", log);
-    let choice = fields.choice("placement", &[("together", false), ("spread", true)], log);
-    for entry in fields.unread().entries() {
+    let mut is_spread = false;
+    for entry in own.entries() {
         let key = read::shown(&entry.key);
-        if strsim::osa_distance(&key, "placement") <= 2 {
-            log.refuse(
-                entry.line,
-                "x-flocker",
-                format!("unknown key '{key}'"),
-                "did you mean 'placement'?",
-            );
+        match entry.value.as_str() {
+            Some("spread") if key == "placement" => is_spread = true,
+            Some("together") if key == "placement" => {}
+            _ if strsim::osa_distance(&key, "placement") <= 2 => {
+                let why = "write 'placement: spread' or 'placement: together'";
+                log.ignore(entry.line, &read::below("x-flocker", &key), why);
+            }
+            _ => {}
         }
     }
-    choice.unwrap_or(false)
+    is_spread
 }
 
 pub(super) fn read(mut fields: Section, reserves: Resources, log: &mut Log) -> PlacementRules {

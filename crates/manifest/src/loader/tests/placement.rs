@@ -49,13 +49,14 @@ fn one_top_level_key_spreads_a_project() {
         ("{placement: spread}", true),
         ("{placement: together}", false),
         ("&shared {replicas: 2}", false),
+        ("&shared [a, b]", false),
+        ("&shared text", false),
     ] {
         assert_eq!(load(own).expect(own).0.is_spread(), expected, "{own}");
     }
-    for (own, expected) in
-        [("{placement: apart}", "spread"), ("{placment: spread}", "did you mean")]
-    {
-        let errors = load(own).expect_err(own);
-        assert!(errors.iter().any(|error| error.contains(expected)), "{errors:?}");
+    for own in ["{placement: apart}", "{placment: spread}", "{placement: {constraints: []}}"] {
+        let (project, _, notes) = load(own).expect(own);
+        assert!(!project.is_spread(), "{own}");
+        assert!(notes.iter().any(|note| note.contains("'placement: spread'")), "{notes:?}");
     }
 }
