@@ -350,7 +350,11 @@ fn find(view: &MapView, text: &str) -> Result<RecordKey, ApiError> {
         let key = RecordKey::new(number?, &id);
         RecordKey::from_bytes(key.as_bytes())
     };
-    by_name.or_else(by_id).ok_or_else(|| unknown(text))
+    let as_listed = || {
+        let conflict = view.conflicts().find(|conflict| conflict.key.to_string() == text)?;
+        RecordKey::from_bytes(conflict.key.as_bytes())
+    };
+    by_name.or_else(by_id).or_else(as_listed).ok_or_else(|| unknown(text))
 }
 
 fn unknown(record: &str) -> ApiError {

@@ -243,14 +243,23 @@ pub(crate) async fn rollback(
         );
         text = format!("{text}; {}", restored.await.map_err(|it| it.hint(hint))?);
         if !stopped {
-            services::amend(cx, &wanted).await?;
+            services::amend(cx, &wanted).await.map_err(|error| after_change(&text, error))?;
         }
     } else {
         secrets.write(cx)?;
         change(cx, &wanted).await?;
     }
-    rollout::wait_for_updates(cx, &[wanted], ROLLBACK_TIMEOUT, progress).await?;
+    let waited = rollout::wait_for_updates(cx, &[wanted], ROLLBACK_TIMEOUT, progress).await;
+    waited.map_err(|error| after_change(&text, error))?;
     Ok(ServiceChanged { services: vec![name.clone()], text })
+}
+
+/// A deployment may remove the service meanwhile. "Not found" would tell the user that nothing was rolled back.
+fn after_change(done: &str, error: ApiError) -> ApiError {
+    if error.code == ErrorCode::NotFound {
+        return ApiError::internal(format!("{done}; but {error}"));
+    }
+    error
 }
 
 async fn change(cx: &Context, wanted: &ServiceSpec) -> Result<(), ApiError> {
@@ -271,6 +280,12 @@ async fn change(cx: &Context, wanted: &ServiceSpec) -> Result<(), ApiError> {
 mod tests {
     use super::*;
     use crate::agent::wiring::testing::{TestCluster, name};
+
+    #[test]
+    fn a_removal_after_the_rollback_is_not_reported_as_a_refusal() {
+        let error = after_change("it was rolled back", ApiError::not_found("it is gone"));
+        assert_eq!(error, ApiError::internal("it was rolled back; but it is gone"));
+    }
 
     #[tokio::test]
     async fn a_rollback_says_when_it_takes_a_policy_back() {
