@@ -345,16 +345,14 @@ fn find(view: &MapView, text: &str) -> Result<RecordKey, ApiError> {
         "placement" => Some(Kind::PLACEMENT),
         other => other.strip_prefix("kind-").and_then(|n| n.parse().ok()).map(Kind),
     };
+    let is_called = |known: &Kind| known.to_string().replace(' ', "-") == kind;
+    let number = number.or_else(|| (0..=u16::MAX).map(Kind).find(is_called));
     let by_id = || {
         let id = data_encoding::HEXLOWER.decode(name.as_bytes()).ok()?;
         let key = RecordKey::new(number?, &id);
         RecordKey::from_bytes(key.as_bytes())
     };
-    let as_listed = || {
-        let conflict = view.conflicts().find(|conflict| conflict.key.to_string() == text)?;
-        RecordKey::from_bytes(conflict.key.as_bytes())
-    };
-    by_name.or_else(by_id).or_else(as_listed).ok_or_else(|| unknown(text))
+    by_name.or_else(by_id).ok_or_else(|| unknown(text))
 }
 
 fn unknown(record: &str) -> ApiError {
