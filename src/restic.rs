@@ -26,6 +26,7 @@ use crate::api::{ApiError, ErrorCode};
 pub(crate) use access::{Access, Credentials, Key, Location};
 pub(crate) use keep::Keep;
 use output::Output;
+use priority::Lowering;
 pub use store::{BackupCall, BackupStore};
 
 /// The first release whose exit codes tell a missing repository, a lock and a wrong key apart.
@@ -238,7 +239,8 @@ impl Restic {
             .command(&call)
             .spawn()
             .map_err(|error| ResticError::Other(format!("cannot run restic: {error}")))?;
-        if let Some(pid) = child.id().filter(|_| self.is_background) {
+        let lowering = Lowering::of(call.command).filter(|_| self.is_background);
+        if let Some(pid) = child.id().filter(|_| lowering == Some(Lowering::AtStart)) {
             priority::lower(pid);
         }
         let (mut stdin, mut output, patience) =
@@ -254,7 +256,7 @@ impl Restic {
         };
         let ended = tokio::select! {
             failed = feeding => failed,
-            ended = Box::pin(self.follow(&mut child, &mut output, patience)) => ended,
+            ended = Box::pin(self.follow(&mut child, &mut output, patience, lowering)) => ended,
         };
         drop(child.start_kill());
         output.finish(ended, &self.url(), |text| self.access.redact(text))
@@ -266,6 +268,7 @@ impl Restic {
         child: &mut Child,
         output: &mut Output,
         patience: Duration,
+        lowering: Option<Lowering>,
     ) -> io::Result<i32> {
         let (stdout, stderr) =
             child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
@@ -275,6 +278,7 @@ impl Restic {
             FramedRead::new(stdout, codec()).map(|line| (false, line)),
             FramedRead::new(stderr, codec()).map(|line| (true, line)),
         );
+        let mut to_lower = child.id().filter(|_| lowering == Some(Lowering::AtFirstProgress));
         let mut stalled = std::pin::pin!(sleep(patience));
         loop {
             let next = tokio::select! {
@@ -290,6 +294,9 @@ impl Restic {
                     (self.observer)(Update::Retrying(self.access.redact(&why)));
                 }
             } else if let Some(progress) = output.line(line) {
+                if let Some(pid) = to_lower.take() {
+                    priority::lower(pid);
+                }
                 stalled.set(sleep(patience));
                 (self.observer)(progress);
             }

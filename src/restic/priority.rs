@@ -14,6 +14,28 @@ const WEIGHTS: [(&str, &str, &str); 2] =
     [("/sys/fs/cgroup/cpu", "cpu.shares", "102"), ("/sys/fs/cgroup", "cpu.weight", "10")];
 const CGROUP: &str = "flocker-backup";
 
+/// When a background call gets its low priority.
+///
+/// restic derives its key and loads its index in silence. At low priority on a busy server, that
+/// takes minutes and looks like a hung repository. So only the bulk of the work gives way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lowering {
+    /// The command reports no progress, and has a day to finish.
+    AtStart,
+    AtFirstProgress,
+}
+
+impl Lowering {
+    /// `None` for a command that does little more than open the repository.
+    pub(super) fn of(command: &str) -> Option<Self> {
+        match command {
+            "check" | "prune" => Some(Self::AtStart),
+            "backup" | "restore" => Some(Self::AtFirstProgress),
+            _ => None,
+        }
+    }
+}
+
 fn set(path: impl AsRef<Path>, value: &str) -> io::Result<()> {
     File::options().write(true).open(path)?.write_all(value.as_bytes())
 }
@@ -49,7 +71,15 @@ fn lower_share(pid: u32) -> io::Result<()> {
     fs::create_dir_all(&cgroup)?;
     set(cgroup.join(file), weight)?;
     drop(set(cgroup.join("io.weight"), "10"));
-    set(cgroup.join("cgroup.procs"), &pid.to_string())
+    let members = cgroup.join("cgroup.procs");
+    set(&members, &pid.to_string())?;
+    children(pid).split_whitespace().try_for_each(|child| set(&members, child))
+}
+
+/// The ids of a process's children, such as ssh, each followed by a space.
+fn children(pid: u32) -> String {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect()
 }
 
 #[cfg(test)]

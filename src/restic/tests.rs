@@ -156,3 +156,37 @@ fn retention_keeps_the_last_backup_of_each_calendar_period() {
     }
     assert_eq!("1d".parse::<Keep>().unwrap().select(&[1, 9000, 2], time), [&2]);
 }
+
+#[test]
+fn only_a_call_with_a_day_of_patience_starts_at_low_priority() {
+    for command in ["cat", "init", "unlock", "snapshots", "dump", "forget"] {
+        assert_eq!(Lowering::of(command), None, "{command}");
+    }
+    for command in ["backup", "restore"] {
+        assert_eq!(Lowering::of(command), Some(Lowering::AtFirstProgress), "{command}");
+    }
+    for command in ["check", "prune"] {
+        assert_eq!(Lowering::of(command), Some(Lowering::AtStart), "{command}");
+        assert_eq!(Call::new(command).patience(), Duration::from_secs(24 * 3600));
+    }
+}
+
+#[tokio::test]
+async fn a_backup_has_normal_priority_until_its_first_progress() {
+    const SCRIPT: &str = r#"before=$(nice)
+        echo '{"message_type":"status","bytes_done":1}'
+        read -r _
+        echo "[$before,$(nice)]""#;
+    // `sh backup` runs this file.
+    let directory = tempfile::tempdir().unwrap();
+    let mut script = std::fs::File::create_new(directory.path().join("backup")).unwrap();
+    io::Write::write_all(&mut script, SCRIPT.as_bytes()).unwrap();
+    let progressed = tokio_util::sync::CancellationToken::new();
+    let input = futures_util::stream::once(progressed.clone().cancelled_owned());
+    let input = input.map(|()| io::Result::Ok(Bytes::new())).boxed();
+    let observer: Observer = Arc::new(move |_| progressed.cancel());
+    let restic = Restic { program: "sh".into(), is_background: true, observer, ..restic() };
+    let call = Call::new("backup").within(directory.path()).input("file", input);
+    let own = rustix::process::getpriority_process(None).unwrap();
+    assert_eq!(restic.run(call).await.unwrap(), format!("[{own},19]"));
+}
