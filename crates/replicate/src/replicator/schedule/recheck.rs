@@ -18,12 +18,16 @@ impl Master {
 }
 
 impl Schedule {
-    /// Has a node that is back asked for each of its copies.
+    /// Has a node that is back asked for each of its copies, without the back-off from its absence.
     pub(super) fn returned(&mut self, now: BootTime, store: StoreId) {
         let mut volumes: Vec<VolumeId> = Vec::new();
         for (volume, master) in &mut self.masters {
             if let Some(target) = master.targets.get_mut(&store) {
                 target.doubted = true;
+                // A wait that follows no failure is a deferral, which stands.
+                if std::mem::take(&mut target.failures) > 0 {
+                    target.retry_at = None;
+                }
                 volumes.push(*volume);
             }
         }

@@ -319,6 +319,47 @@ fn a_replica_is_asked_now_and_then_whether_it_still_has_the_newest_snapshot() {
     assert!((2..=4).contains(&asked.len()), "about once an hour: {asked:?}");
 }
 
+/// A schedule whose seventh stream to `A` failed at 240 s, so that the next is due at 270 s.
+fn after_a_long_absence() -> Schedule {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[A]));
+    core.step(at(0), EVEN, taken(1));
+    for attempt in 0..7 {
+        core.step(at(attempt * 40_000), EVEN, Event::Tick);
+        core.step(at(attempt * 40_000), EVEN, failed(A, false));
+    }
+    assert_eq!(core.next_deadline(), at(270_000));
+    core
+}
+
+#[test]
+fn a_return_ends_the_back_off_and_a_refusal_is_retried_soon() {
+    let mut core = after_a_long_absence();
+    assert!(core.step(at(241_000), EVEN, Event::Returned(B)).is_empty());
+    assert_eq!(core.step(at(241_000), EVEN, Event::Returned(A)), [Command::Send(V, A)]);
+    core.step(at(241_000), EVEN, failed(A, true));
+    assert_eq!(core.next_deadline(), at(241_500));
+}
+
+#[test]
+fn a_stream_that_began_before_a_return_is_retried_soon() {
+    let mut core = after_a_long_absence();
+    assert!(core.step(at(270_000), EVEN, Event::Tick).contains(&Command::Send(V, A)));
+    assert!(core.step(at(270_000), EVEN, Event::Returned(A)).is_empty());
+    core.step(at(272_000), EVEN, failed(A, false));
+    assert_eq!(core.next_deadline(), at(272_500));
+}
+
+#[test]
+fn a_return_does_not_end_a_deferral() {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[A]));
+    core.step(at(0), EVEN, Event::Deferred(V, at(900)));
+    core.step(at(0), EVEN, taken(1));
+    assert!(core.step(at(1), EVEN, Event::Returned(A)).is_empty());
+    assert_eq!(core.step(at(900), EVEN, Event::Tick), [Command::Send(V, A)]);
+}
+
 #[test]
 fn a_replica_whose_node_returns_is_asked_at_once_and_not_by_way_of_another() {
     let mut core = schedule();
