@@ -41,6 +41,9 @@ mod wire;
 
 /// How long a drain waits for a client to log in, even on a busy machine. A slow server gets the whole drain.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(3);
+/// How often an opening message is sent again because its server closed the connection without a reply.
+const MAX_REDIALS: u8 = 5;
+const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 /// `AuthenticationOk`.
 const TRUSTED: &[u8] = b"R\0\0\0\x08\0\0\0\0";
 
@@ -69,6 +72,19 @@ enum Login {
     Over,
     /// The server takes nobody yet. The client has heard nothing of it.
     TooEarly,
+    /// The server closed the connection without a reply, and has received only the startup message.
+    Unanswered,
+}
+
+/// Whether to connect again after a server has closed without a reply, as a stopping one does. Pauses first.
+/// A service with a single place needs no retry, because its drain waits for logins.
+async fn may_redial(service: &Service, redials: &mut u8) -> bool {
+    if !service.is_shared() || *redials >= MAX_REDIALS {
+        return false;
+    }
+    *redials += 1;
+    sleep(REDIAL_PAUSE).await;
+    true
 }
 
 /// Whether a client's first bytes are a whole opening message.
@@ -87,6 +103,7 @@ pub(in crate::protocol) fn cancel_request(service: &Service, key: &[u8]) -> Vec<
 
 /// Serves a client that was recognized by its opening message.
 pub(super) async fn open(mut connection: Connection<'_>, mut server: Backend) -> io::Result<()> {
+    let mut redials = 0;
     while let Ok(Some((wish, length))) = opening(&connection.client.read) {
         let said = connection.client.read.split_to(length).freeze();
         server.slot.activity.encrypted.note_client(&said);
@@ -98,25 +115,38 @@ pub(super) async fn open(mut connection: Connection<'_>, mut server: Backend) ->
                 server.side.say(&cancel_request(&connection.service, &key)).await?;
                 break;
             }
-            Opening::Tls | Opening::Gss => server.side.say(&said).await?,
+            Opening::Tls | Opening::Gss => {}
         }
         let deadline = drained_for(&server, LOGIN_PATIENCE);
         let declined = async {
-            server.side.more().await?;
+            if server.side.say(&said).await.is_err() || server.side.more().await.is_err() {
+                return Ok(None);
+            }
             if server.side.read != b"N"[..] {
-                return io::Result::Ok(false);
+                return io::Result::Ok(Some(false));
             }
             connection.client.say(&server.side.read.split()).await?;
             while matches!(opening(&connection.client.read), Ok(None)) {
                 connection.client.more().await?;
             }
-            Ok(true)
+            Ok(Some(true))
         };
         let is_declined = tokio::select! {
             declined = declined => declined?,
             () = deadline => return Ok(()),
             () = sleep(connection.shared.config.login_timeout) => return Ok(()),
             () = connection.shutdown.cancelled() => return Ok(()),
+        };
+        let Some(is_declined) = is_declined else {
+            drop(server);
+            if !may_redial(&connection.service, &mut redials).await {
+                return Ok(());
+            }
+            let Ok(next) = connection.dial().await? else { return Ok(()) };
+            server = next;
+            let unsent = [&said[..], &connection.client.read[..]].concat();
+            connection.client.read = unsent.as_slice().into();
+            continue;
         };
         if !is_declined {
             break;
@@ -133,7 +163,7 @@ pub(in crate::protocol) async fn start<T>(
     (user, startup): (&str, &Bytes),
     note_key: impl FnOnce(&[u8]) -> T,
 ) -> io::Result<()> {
-    let mut first_attempt = None;
+    let (mut first_attempt, mut redials) = (None, 0);
     let mut follower = PostgresFollower::default();
     let (server, key, needs_password) = loop {
         let dialed = match connected.take() {
@@ -147,10 +177,9 @@ pub(in crate::protocol) async fn start<T>(
                 return connection.client.say(&fatal(CANNOT_CONNECT_NOW, &text)).await;
             }
         };
-        server.side.say(startup).await?;
         let began = *first_attempt.get_or_insert_with(Instant::now);
         let may_wait = began.elapsed() < connection.shared.config.max_hold;
-        match relay_login(&mut connection, &mut server, may_wait).await? {
+        match relay_login(&mut connection, &mut server, startup, may_wait).await? {
             Login::Accepted { key, needs_password, has_conforming_strings } => {
                 follower.has_conforming_strings = has_conforming_strings;
                 break (server, key, needs_password);
@@ -160,6 +189,12 @@ pub(in crate::protocol) async fn start<T>(
                 return Ok(());
             }
             Login::TooEarly => drop(server),
+            Login::Unanswered => {
+                drop(server);
+                if !may_redial(&connection.service, &mut redials).await {
+                    return Ok(());
+                }
+            }
         }
         sleep(retry_pause(began)).await;
     };
@@ -183,23 +218,32 @@ pub(in crate::protocol) async fn start<T>(
 async fn relay_login(
     connection: &mut Connection<'_>,
     server: &mut Backend,
+    startup: &[u8],
     mut may_wait: bool,
 ) -> io::Result<Login> {
+    if server.side.say(startup).await.is_err() {
+        return Ok(Login::Unanswered);
+    }
     let Connection { client, shared, shutdown, .. } = connection;
     let (mut finder, mut needs_password) = (KeyFinder::default(), None);
     let mut has_conforming_strings = true;
     let mut limit = pin!(sleep(shared.config.login_timeout));
     let mut drained = pin!(drained_for(server, LOGIN_PATIENCE));
-    let mut is_clients_turn = false;
+    let (mut is_clients_turn, mut is_repeatable) = (false, true);
     while !finder.is_ready {
         // A client may send its first query early. It waits until the follower can see it.
         while let Some((b'p', length)) = wire::whole(&client.read)? {
             server.side.say(&client.read.split_to(length)).await?;
-            is_clients_turn = false;
+            (is_clients_turn, is_repeatable) = (false, false);
         }
         let more = tokio::select! {
             more = client.more() => more,
-            more = server.side.more() => more,
+            more = server.side.more() => {
+                if std::mem::take(&mut is_repeatable) && more.is_err() {
+                    return Ok(Login::Unanswered);
+                }
+                more
+            }
             () = &mut limit => Err(io::ErrorKind::TimedOut.into()),
             () = &mut drained, if is_clients_turn => Err(io::ErrorKind::ConnectionAborted.into()),
             () = server.route.until_lost() => Err(io::ErrorKind::ConnectionAborted.into()),

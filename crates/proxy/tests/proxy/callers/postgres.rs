@@ -197,3 +197,58 @@ async fn who_is_not_known_and_what_does_not_run_is_said_in_its_own_words() {
     }
     assert_eq!(read_for(&mut slow, PATIENCE).await, "NNN");
 }
+
+/// A port that leads through a second node to this server, as a primary's does.
+async fn primary_port(mesh: &Mesh, address: std::net::SocketAddr) -> std::net::SocketAddr {
+    let (near, far) = (mesh.node(1, config()).await, mesh.node(2, config()).await);
+    let local = Place::Local { address, epoch: epoch(1) };
+    for (node, place) in [(&near, Place::Remote { node: far.id }), (&far, local)] {
+        let mut table = routes(Place::Unknown);
+        table.services.clear();
+        table.shared.insert(SERVICE, vec![place]);
+        node.proxy.set_routes(&table);
+    }
+    near.open_port(mesh).await
+}
+
+#[tokio::test]
+async fn a_login_is_repeated_if_the_primary_closes_without_a_reply() {
+    let mesh = Mesh::new();
+    // The first connection closes at the request for TLS, and the second at the startup message.
+    let server = raw_backend(&mesh, |number, mut stream| async move {
+        if number < 2 {
+            stream.read_exact(&mut [0; TLS_WISH.len()]).await.expect("read");
+        }
+        match number {
+            0 => return,
+            1 => stream.write_all(b"N").await.expect("write"),
+            _ => {}
+        }
+        let mut startup = [0; START.len()];
+        stream.read_exact(&mut startup).await.expect("read");
+        if number == 2 && startup == START {
+            stream.write_all(READY).await.expect("write");
+            std::future::pending::<()>().await;
+        }
+    })
+    .await;
+    session(primary_port(&mesh, server).await).await;
+}
+
+#[tokio::test]
+async fn a_login_is_repeated_five_times_at_most_and_never_after_a_reply() {
+    for (reply, expected) in [("", 6), ("R\0\0\0\x08\0\0\0\x03", 1)] {
+        let (mesh, logins) = (Mesh::new(), Arc::new(AtomicU32::new(0)));
+        let counter = Arc::clone(&logins);
+        let server = raw_backend(&mesh, move |_, mut stream| {
+            counter.fetch_add(1, SeqCst);
+            async move {
+                stream.read_exact(&mut [0; START.len()]).await.expect("read");
+                stream.write_all(reply.as_bytes()).await.expect("write");
+            }
+        })
+        .await;
+        assert_eq!(raw(primary_port(&mesh, server).await, START, PATIENCE).await, reply);
+        assert_eq!(logins.load(SeqCst), expected);
+    }
+}
