@@ -34,6 +34,7 @@ pub(crate) mod lookup;
 pub(crate) mod nodes;
 pub(crate) mod operation;
 pub(crate) mod placement;
+pub(crate) mod primaries;
 pub(crate) mod replicas;
 pub(crate) mod rpc_client;
 pub(crate) mod sessions;

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use super::name_of;
 use crate::agent::config::LONGEST_GRACE;
-use crate::agent::context::{Context, sessions};
+use crate::agent::context::{Context, primaries, sessions};
 use crate::agent::state::gate::Permit;
 use crate::agent::volume::services;
 use crate::api::ApiError;
@@ -46,6 +46,7 @@ pub(super) async fn stop(
     is_leaving: bool,
     permit: &Permit,
 ) -> (Result<Option<Clearing>, ApiError>, usize) {
+    primaries::withdraw(cx, id).await;
     let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
     let grace = services::grace(cx, id).min(longest);
     sessions::watch_stop(cx, (id, grace), stop_within(cx, id, grace, permit.clone())).await

@@ -14,7 +14,7 @@ use super::announce::still_held;
 use super::one_off::quiesce::{freezer, unlisted};
 use super::{emptying, log_directory, members, storage};
 use crate::agent::context::error::StepError;
-use crate::agent::context::{Context, sessions};
+use crate::agent::context::{Context, primaries, sessions};
 use crate::agent::service::{bundles, gate, images, pairs, secrets, updates};
 use crate::agent::state::gate::Permit;
 use crate::agent::state::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
@@ -103,6 +103,7 @@ pub(super) async fn stop(
             "interrupting in-flight requests"
         );
     }
+    primaries::withdraw(cx, service).await;
     cx.readiness.forget(instance.service);
     cx.network.wake();
     let grace = cx.runs.stops.timeout(service, cx.now()).unwrap_or_else(|| grace(cx, service));
