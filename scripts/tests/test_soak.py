@@ -14,7 +14,7 @@ def write(at: float, error: str | None = None) -> Write:
 
 
 def alert(at: float, state: str = "firing", host: str = "host-2") -> Alert:
-    return Alert(host, state, f"node {host} is not responding", at)
+    return Alert(host, state, f"node {host} is not responding", at, "node-down")
 
 
 class Verdicts(TestCase):

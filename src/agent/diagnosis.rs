@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_base::Name;
 use flocker_gossip::model::ServiceSpec;
@@ -19,6 +20,7 @@ pub(crate) mod misplaced;
 pub(crate) mod notifications;
 mod operation_records;
 mod pairs;
+mod planned;
 pub(crate) mod primaries;
 pub(crate) mod recovery;
 mod releases;
@@ -37,7 +39,9 @@ use crate::agent::routing::sites::Sites;
 use crate::agent::service::updates::all_failures;
 use crate::agent::state::backups;
 use crate::agent::state::ingress::closed_route;
-use crate::api::{Liveness, RouteStatus, ServiceState, Status, StatusReport, Subject, VolumeState};
+use crate::api::{
+    Liveness, ProblemId, RouteStatus, ServiceState, Status, StatusReport, Subject, VolumeState,
+};
 use crate::manifest::route::rules::is_extended;
 
 /// What is wrong at one moment.
@@ -46,12 +50,19 @@ pub(super) struct Diagnosis {
     pub(super) problems: Vec<Group>,
     /// The nodes, volumes and services without a report, whose problems may be missing.
     pub(super) unknown: BTreeSet<Name>,
+    /// The problems that planned work explains.
+    pub(super) planned: BTreeSet<ProblemId>,
     /// This node's name, if it reaches no majority. It cannot tell then whether the others are down.
     pub(super) in_minority: Option<Name>,
 }
 
 impl Diagnosis {
-    fn new(status: &Status, problems: Vec<Group>, mut unknown: BTreeSet<Name>) -> Self {
+    fn new(
+        status: &Status,
+        problems: Vec<Group>,
+        mut unknown: BTreeSet<Name>,
+        planned: BTreeSet<ProblemId>,
+    ) -> Self {
         let live = status.nodes.iter().filter(|node| node.liveness == Liveness::Live).count();
         let is_minority = live * 2 <= status.nodes.len();
         // What a minority does not run may be running on the other side.
@@ -69,7 +80,8 @@ impl Diagnosis {
                 unknown.insert(service.name.clone());
             }
         }
-        Self { problems, unknown, in_minority: is_minority.then(|| status.viewed_from.clone()) }
+        let in_minority = is_minority.then(|| status.viewed_from.clone());
+        Self { problems, unknown, planned, in_minority }
     }
 
     /// Whether a report about the subject is missing.
@@ -82,7 +94,7 @@ impl Diagnosis {
 /// The status of the cluster, as this node sees it.
 pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> {
     Box::pin(async move {
-        let (status, diagnosis) = diagnose(&cx).await;
+        let (status, diagnosis) = examine(&cx, reports::REPORT_DEADLINE).await;
         let mut report = StatusReport::new(status, causes::entries(&diagnosis.problems));
         report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
         report.route_rules = Sites::of(&cx.map_view()).rules();
@@ -94,9 +106,14 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
     })
 }
 
+/// What is wrong, for alerts. Nobody waits for it, so a busy node has more time to report than for a status.
+pub(super) async fn diagnose(cx: &Arc<Context>) -> Diagnosis {
+    examine(cx, reports::GATHER_DEADLINE).await.1
+}
+
 /// The status without its problems, and those.
-pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
-    let (sources, reported) = reports::gather(cx).await;
+async fn examine(cx: &Arc<Context>, per_peer: Duration) -> (Status, Diagnosis) {
+    let (sources, reported) = reports::gather(cx, per_peer).await;
     let (mut status, mut found) = status::examine(&sources, reported);
     shared_storage::examine(cx, &sources, &mut status, &mut found);
     let view = cx.map_view();
@@ -121,7 +138,8 @@ pub(super) async fn diagnose(cx: &Arc<Context>) -> (Status, Diagnosis) {
 
     let silent = status.nodes.iter().filter(|node| !sources.reports.contains_key(&node.store));
     let silent = silent.map(|node| node.name.clone()).collect();
-    let diagnosis = Diagnosis::new(&status, causes::group(found), silent);
+    let planned = planned::problems(cx, &found);
+    let diagnosis = Diagnosis::new(&status, causes::group(found), silent, planned);
     (status, diagnosis)
 }
 

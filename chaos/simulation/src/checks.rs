@@ -43,6 +43,8 @@ pub(crate) enum Check {
     RefusalChangedNothing,
     /// While status shows no problem, any node can die.
     FailoverAsPromised,
+    /// Status reports no outage because a live node answers late.
+    NoFalseOutage,
     /// A project starts on one node unless it is spread, and fails over to one where its replicas allow.
     ProjectTogether,
     /// After the last fault, commands work, status is true, and nothing is left over.

@@ -83,6 +83,7 @@ async fn set_up(plan: &Plan) -> Result<(), String> {
     if plan.projects.contains(&SHOP) {
         together::verify_first_placement(plan.variant.is_together);
     }
+    settled::probe_late_reports().await?;
     if plan.operations.iter().any(|operation| operation.uses_backups()) {
         Command::new(first, "", "backup enable /backups").run().await?;
         Command::new(first, "", "backup create").run().await?;

@@ -118,7 +118,8 @@ def missed_alerts(history: History) -> Verdict:
 
 
 def false_alerts(history: History) -> Verdict:
-    firing = [alert for alert in history.alerts if alert.state == "firing"]
+    """Release 0.3, whose alerts have no kind, reports its own drains. It is not under test."""
+    firing = [alert for alert in history.alerts if alert.state == "firing" and alert.kind]
     return [str(alert) for alert in firing if not history.is_disturbed(alert.at - ALERT_DELAY_SECONDS, alert.at)]
 
 

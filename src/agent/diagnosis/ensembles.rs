@@ -132,14 +132,16 @@ fn risk(
     all: &[&ServiceSpec],
     status: &Status,
 ) -> Option<Finding> {
-    let is_running = |it: &&&ServiceSpec| {
-        status
-            .services
-            .iter()
-            .any(|shown| shown.id == it.id && shown.state == ServiceState::Running)
+    let node_if_up = |member: &&ServiceSpec| {
+        let node = master_of(view, member.volume_id()?)?;
+        match status.services.iter().find(|shown| shown.id == member.id)?.state {
+            ServiceState::Running => Some(node),
+            // A late report is no evidence of a failure.
+            ServiceState::Unknown if cx.is_live(node) && !member.stopped => Some(node),
+            _ => None,
+        }
     };
-    let up: Vec<_> =
-        all.iter().filter(is_running).filter_map(|it| master_of(view, it.volume_id()?)).collect();
+    let up: Vec<_> = all.iter().filter_map(node_if_up).collect();
     let (size, count) = (all.len(), up.len());
     let votes = |it: &&ServiceSpec| {
         it.engine.container().is_some_and(|own| needs_majority(own, &it.command))
@@ -171,4 +173,31 @@ fn risk(
         count - there
     );
     Some(Finding::warning(id, text).command((there > 1).then(|| "flocker rebalance".to_owned())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::TestCluster;
+    use crate::api::Operations as _;
+
+    #[tokio::test]
+    async fn members_count_as_down_when_their_node_is_and_not_when_its_report_is_late() {
+        let cluster = TestCluster::with_containers(3).await;
+        let member = "{image: db, expose: [1], volumes: [/data], x-flocker: {member-of: db}}";
+        cluster.up(&format!("services: {{a: {member}, b: {member}, c: {member}}}")).await;
+        cluster.settle().await;
+        for service in ["a", "b", "c"] {
+            cluster.until_state(service, ServiceState::Running).await;
+        }
+        let is_at_risk = async || {
+            let report = cluster.nodes[0].api.status_report().await.unwrap();
+            assert!(report.status.services.iter().any(|own| own.state == ServiceState::Unknown));
+            report.problems.iter().any(|problem| problem.kind == Kind::MemberMajority)
+        };
+        cluster.cut_off(1);
+        assert!(!is_at_risk().await);
+        cluster.isolate(1).await;
+        assert!(is_at_risk().await);
+    }
 }

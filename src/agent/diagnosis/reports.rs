@@ -30,9 +30,9 @@ use crate::engine::Instance;
 use crate::task::spawn_blocking;
 
 /// Time for a peer to report, beside two round trips. A status is to be there within 200 ms where all are near.
-const REPORT_DEADLINE: Duration = Duration::from_millis(150);
+pub(super) const REPORT_DEADLINE: Duration = Duration::from_millis(150);
 /// Time for all peers together, however slow and many they are.
-const GATHER_DEADLINE: Duration = Duration::from_secs(2);
+pub(super) const GATHER_DEADLINE: Duration = Duration::from_secs(2);
 /// Peers asked at the same time.
 const ASKED_AT_ONCE: usize = 64;
 
@@ -275,9 +275,10 @@ async fn add_branches(cx: &Arc<Context>, copies: &mut [CopyReport]) {
 }
 
 /// All that a status is made of, within its deadline.
-pub(super) async fn gather(cx: &Arc<Context>) -> (Sources, Reported) {
+pub(super) async fn gather(cx: &Arc<Context>, per_peer: Duration) -> (Sources, Reported) {
     let view = cx.map_view();
-    let ((mut reports, mut reported), own) = tokio::join!(peer_reports(cx), own_report(cx));
+    let ((mut reports, mut reported), own) =
+        tokio::join!(peer_reports(cx, per_peer), own_report(cx));
     let mut operations = operations(cx);
     for (peer, report) in &mut reports {
         let with_node = |it: OperationStatus| OperationStatus {
@@ -321,12 +322,15 @@ fn operations(cx: &Context) -> Vec<OperationStatus> {
 }
 
 /// How long to wait for a peer that is asked this long after the first; `None` if it is too late to ask.
-fn report_timeout(rtt: Duration, elapsed: Duration) -> Option<Duration> {
+fn report_timeout(per_peer: Duration, rtt: Duration, elapsed: Duration) -> Option<Duration> {
     let left = GATHER_DEADLINE.checked_sub(elapsed).filter(|it| !it.is_zero())?;
-    Some(left.min(REPORT_DEADLINE + rtt * 2))
+    Some(left.min(per_peer + rtt * 2))
 }
 
-async fn peer_reports(cx: &Arc<Context>) -> (BTreeMap<StoreId, Report>, Reported) {
+async fn peer_reports(
+    cx: &Arc<Context>,
+    per_peer: Duration,
+) -> (BTreeMap<StoreId, Report>, Reported) {
     let began = cx.now();
     let mut waiting = cx.live_peers().into_iter();
     let mut asked = JoinSet::new();
@@ -336,7 +340,7 @@ async fn peer_reports(cx: &Arc<Context>) -> (BTreeMap<StoreId, Report>, Reported
         while asked.len() < ASKED_AT_ONCE
             && let Some(peer) = waiting.next()
             && let Some(within) =
-                report_timeout(cx.control_rtt(peer).unwrap_or_default(), cx.now() - began)
+                report_timeout(per_peer, cx.control_rtt(peer).unwrap_or_default(), cx.now() - began)
         {
             let cx = Arc::clone(cx);
             asked.spawn(async move { (peer, report_of(&cx, peer, within).await) });
@@ -463,10 +467,13 @@ mod tests {
     #[test]
     fn slow_peers_cannot_delay_a_status_beyond_its_deadline() {
         let ms = Duration::from_millis;
-        assert_eq!(report_timeout(ms(80), ms(0)), Some(ms(310)));
-        assert_eq!(report_timeout(ms(9_000), ms(0)), Some(GATHER_DEADLINE));
-        assert_eq!(report_timeout(ms(9_000), GATHER_DEADLINE - ms(5)), Some(ms(5)));
-        assert_eq!(report_timeout(ms(0), GATHER_DEADLINE), None);
+        assert_eq!(report_timeout(REPORT_DEADLINE, ms(80), ms(0)), Some(ms(310)));
+        assert_eq!(report_timeout(REPORT_DEADLINE, ms(9_000), ms(0)), Some(GATHER_DEADLINE));
+        assert_eq!(
+            report_timeout(REPORT_DEADLINE, ms(9_000), GATHER_DEADLINE - ms(5)),
+            Some(ms(5))
+        );
+        assert_eq!(report_timeout(REPORT_DEADLINE, ms(0), GATHER_DEADLINE), None);
     }
 
     #[tokio::test]
@@ -477,7 +484,7 @@ mod tests {
         let lock = there.locks.acquire(VolumeId::from_bytes([1; 16]), text.clone(), there.now());
         lock.as_ref().expect("it is free").set_step("copying");
         let operations = eventually("the peer reports in time", async || {
-            Some(gather(here).await.0.operations).filter(|it| !it.is_empty())
+            Some(gather(here, REPORT_DEADLINE).await.0.operations).filter(|it| !it.is_empty())
         });
         let found: Vec<_> =
             operations.await.into_iter().map(|it| (it.id, it.text, it.step)).collect();

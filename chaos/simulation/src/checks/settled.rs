@@ -229,3 +229,35 @@ pub(crate) async fn probe_failover(status: &Status, stays_together: bool) {
         history().violate(Check::FailoverAsPromised, "", why);
     }
 }
+
+/// Pauses the other agents for as long as the first takes to give its status.
+pub(crate) async fn probe_late_reports() -> Result<(), String> {
+    let outages = async || {
+        let report = cluster::first().client().status_report().await;
+        let mut problems = report.map_err(|error| error.to_string())?.problems;
+        // A node that is suspected explains any outage.
+        let is_judged = problems.iter().all(|problem| problem.kind != ProblemKind::NodeDown);
+        problems.retain(|problem| {
+            matches!(problem.kind, ProblemKind::ServiceDown | ProblemKind::MemberMajority)
+        });
+        Ok::<_, String>(is_judged.then_some(problems))
+    };
+    let pause_others = |is_paused| {
+        for machine in cluster::machines().split_off(1) {
+            let agent = machine.state().agent.clone();
+            agent.iter().for_each(|agent| agent.process.set_paused(is_paused));
+        }
+    };
+    let is_healthy = |found: Option<Vec<Problem>>| found.is_some_and(|found| found.is_empty());
+    let before = outages().await?;
+    pause_others(true);
+    let during = outages().await;
+    pause_others(false);
+    if let Some(problem) = during?.iter().flatten().next()
+        && is_healthy(before)
+        && is_healthy(outages().await?)
+    {
+        history().violate(Check::NoFalseOutage, "", problem.entry.text.clone());
+    }
+    Ok(())
+}

@@ -61,7 +61,7 @@ async fn run(cx: Arc<Context>) -> Result<()> {
         paused.extend(others.map(|(name, _)| name.clone()));
         let is_needed = own.iter().any(|receiver| receiver.kind != ReceiverKind::Heartbeat);
         let diagnosis =
-            Arc::new(if is_needed { diagnose(&cx).await.1 } else { Diagnosis::default() });
+            Arc::new(if is_needed { diagnose(&cx).await } else { Diagnosis::default() });
         for receiver in own {
             let (_, sender) = senders.entry(receiver.name.clone()).or_insert_with(|| {
                 (receiver.clone(), Arc::new(Mutex::new(Sender::new(&cx, receiver.clone()))))

@@ -18,6 +18,8 @@ use crate::api::{ProblemId, Severity};
 
 /// How long a problem must last, or be gone. An agent's restart and a service's start take less.
 const DELAY: Duration = Duration::from_secs(20);
+/// How long a problem may last while planned work or a node's return explains it.
+const EXPECTED_DELAY: Duration = Duration::from_secs(600);
 const NODE_DELAY: Duration = Duration::from_secs(8);
 /// How long a node must be back before its alert ends, and how long if it is flapping.
 const NODE_HOLD: Duration = Duration::from_secs(60);
@@ -45,10 +47,17 @@ fn hold(alert: &Alert) -> Duration {
     }
 }
 
+/// When a problem was seen. Short gaps, as in a crash loop, do not count.
+#[derive(Debug)]
+struct Seen {
+    first: BootTime,
+    last: BootTime,
+    unexpected_since: BootTime,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
-    /// When each problem was first and last seen. Short gaps, as in a crash loop, do not count.
-    seen: BTreeMap<ProblemId, (BootTime, BootTime)>,
+    seen: BTreeMap<ProblemId, Seen>,
     /// Since when the problem of each alert has been gone, by the alert's id.
     gone: BTreeMap<String, BootTime>,
     /// The present problems that the receiver does not know.
@@ -107,21 +116,27 @@ impl Tracker {
         let mut due = Vec::new();
         for problem in certain {
             let id = &problem.cause.id;
-            let (first, last) = self.seen.entry(id.clone()).or_insert((now, now));
-            *last = now;
+            let new = Seen { first: now, last: now, unexpected_since: now };
+            let seen = self.seen.entry(id.clone()).or_insert(new);
+            seen.last = now;
+            if diagnosis.planned.contains(id) || is_catching_up(told, &problem.cause) {
+                seen.unexpected_since = now;
+            }
             if is_told(told, &problem.cause) {
                 self.outages.extend(is_outage(id).then(|| (id.clone(), now)));
                 continue;
             }
             self.untold.insert(id.clone());
-            if now.saturating_since(*first) >= delay(id) {
+            if now.saturating_since(seen.unexpected_since) >= delay(id)
+                || now.saturating_since(seen.first) >= EXPECTED_DELAY
+            {
                 let unconfirmed = told.iter().find(|alert| alert.covers(&problem.cause));
                 let mut message = Message::firing(problem, unconfirmed);
                 message.alert.is_flapping |= self.outages.contains_key(id);
                 due.push(message);
             }
         }
-        self.seen.retain(|id, (_, last)| now.saturating_since(*last) < delay(id));
+        self.seen.retain(|id, seen| now.saturating_since(seen.last) < delay(id));
         due
     }
 
@@ -153,6 +168,13 @@ impl Tracker {
 
 fn is_told(told: &[Alert], finding: &Finding) -> bool {
     told.iter().any(|alert| alert.is_confirmed && alert.covers(finding))
+}
+
+/// Whether it concerns a replica on a node that is back, and whose alert has not ended yet.
+fn is_catching_up(told: &[Alert], finding: &Finding) -> bool {
+    let mut outages = told.iter().map(Alert::problem).filter(|id| id.kind == Kind::NodeDown);
+    matches!(finding.id.kind, Kind::ReplicaLagging | Kind::NoFailover)
+        && outages.any(|outage| finding.causes.iter().any(|cause| cause.subject == outage.subject))
 }
 
 /// What a node without a majority can truthfully say of the others, unless the receiver knows of each.

@@ -29,7 +29,8 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
         .any(|node| sources.lives(node.store) && !sources.reports.contains_key(&node.store));
     let state = match serving(&instances) {
         serving if serving >= service.instances => ServiceState::Running,
-        0 if instances.is_empty() && silent => ServiceState::Unknown,
+        // The other instances may be on the node whose report is late.
+        serving if silent && usize::from(serving) == instances.len() => ServiceState::Unknown,
         0 if instances.is_empty() => ServiceState::Stopped,
         0 if instances.iter().all(|one| one.state == ServiceState::Unhealthy) => {
             ServiceState::Unhealthy

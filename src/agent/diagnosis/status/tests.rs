@@ -523,3 +523,12 @@ fn no_summary_quotes_a_check_or_a_hook() {
         );
     }
 }
+
+#[test]
+fn instances_are_not_missing_because_a_report_is_late() {
+    let mut sources = sources();
+    let service = ServiceSpec { instances: 2, ..sources.services[0].clone() };
+    assert_eq!(instances::status(&sources, &service).state, ServiceState::Starting);
+    sources.reports.remove(&store(3));
+    assert_eq!(instances::status(&sources, &service).state, ServiceState::Unknown);
+}

@@ -50,11 +50,17 @@ impl Watch {
 
     /// A sign stands for ten seconds: `x` the service is down, `.` it runs, `?` it is unknown, `n` its
     /// node is down, `m` this node is in a minority. At `|` the turn to send has changed.
+    /// `p` is planned downtime, and `l` a lagging replica on that node.
     fn play(mut self, timeline: &str) -> Vec<State> {
         for sign in timeline.chars() {
             let now = match sign {
                 'x' => diagnosis(vec![crash()]),
                 'n' => diagnosis(vec![crash().caused_by([down("n1").id]), down("n1")]),
+                'p' => Diagnosis { planned: [crash().id].into(), ..diagnosis(vec![crash()]) },
+                'l' => {
+                    let id = Kind::ReplicaLagging.of_volume(&name("data"));
+                    diagnosis(vec![Finding::warning(id, String::new()).caused_by([down("n1").id])])
+                }
                 'm' => minority(Vec::new()),
                 '?' => Diagnosis { unknown: [name("db")].into(), ..Diagnosis::default() },
                 '|' => {
@@ -80,6 +86,7 @@ fn minority(mut others: Vec<Finding>) -> Diagnosis {
         problems: group([vec![down("n1"), down("n2"), crash()], others].concat()),
         unknown: ["n1", "n2", "db"].map(name).into(),
         in_minority: Some(name("n3")),
+        ..Diagnosis::default()
     }
 }
 
@@ -107,6 +114,20 @@ fn a_problem_is_told_once_when_it_begins_and_once_when_it_ends() {
     ] {
         assert_eq!(Watch::default().play(timeline), expected, "{timeline}");
     }
+}
+
+#[test]
+fn planned_work_is_an_alert_only_if_it_is_stuck_or_leaves_its_problem_behind() {
+    assert_eq!(Watch::default().play(&format!("{}x...", "p".repeat(50))), []);
+    assert_eq!(Watch::default().play("pppppxx"), [Firing]);
+    assert_eq!(Watch::default().play(&"p".repeat(61)), [Firing]);
+}
+
+#[test]
+fn a_returned_node_has_time_to_catch_up() {
+    assert_eq!(Watch::default().play("nnllllll...."), [Firing, Resolved]);
+    assert_eq!(Watch::default().play("nnllllllllll"), [Firing, Resolved, Firing]);
+    assert_eq!(Watch::default().play("lll"), [Firing]);
 }
 
 #[test]
@@ -225,7 +246,7 @@ fn an_alert_of_release_0_3_is_not_repeated_and_ends_under_its_id_without_its_out
 /// The documents that a node would send if what it sees now lasted.
 async fn alerts(cx: &Arc<Context>) -> Vec<Value> {
     let mut watch = Watch::default();
-    watch.see(&Box::pin(diagnose(cx)).await.1, 9);
+    watch.see(&Box::pin(diagnose(cx)).await, 9);
     let document = |message| {
         request_to("https://a.test", ReceiverKind::Webhook, message).body().parse().unwrap()
     };
