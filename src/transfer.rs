@@ -15,6 +15,7 @@ pub(crate) mod backup;
 pub(crate) mod compose;
 pub(crate) mod control;
 pub(crate) mod exchange;
+mod image;
 pub(crate) mod isolation;
 pub(crate) mod lifecycle;
 pub(crate) mod link;
@@ -28,7 +29,6 @@ pub(crate) mod run;
 cfg_if::cfg_if! {
     if #[cfg(target_os = "linux")] {
         mod docker_volume;
-mod image;
         mod new_path;
     } else {
         mod macos;
