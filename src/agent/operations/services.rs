@@ -109,18 +109,18 @@ pub(super) async fn restart(
         });
     }
     let (wanted, master) = begin_restart(cx, spec).await?;
-    let (within, text) = match master {
-        Some(node) => {
-            (SETTLE_TIMEOUT, format!("service {name} was restarted on {}", cx.name_of(node)))
-        }
-        None => {
-            let each = wanted.stop_grace.saturating_add(SETTLE_TIMEOUT);
-            let all = each.saturating_mul(wanted.instances.into()).min(LONGEST_WAIT);
-            (all, format!("all instances of {name} were restarted"))
-        }
+    let text = match master {
+        Some(node) => format!("service {name} was restarted on {}", cx.name_of(node)),
+        None => format!("all instances of {name} were restarted"),
     };
+    let within = restart_timeout(wanted.stop_grace, wanted.instances);
     rollout::wait(cx, &[wanted], within, progress).await?;
     Ok(ServiceChanged { services: vec![name.clone()], text })
+}
+
+fn restart_timeout(stop_grace: Duration, instances: u16) -> Duration {
+    let each = stop_grace.saturating_add(SETTLE_TIMEOUT);
+    each.saturating_mul(instances.max(1).into()).min(LONGEST_WAIT)
 }
 
 /// Returns the definition to wait for, and the master of its volume. Without a volume, its instances
@@ -454,5 +454,11 @@ mod tests {
         let member = Some(SetMember { set: Name::new("db").expect("a name"), number: 2 });
         let error = check_without_volume(&ServiceSpec { member, ..alone }).expect_err("refused");
         assert!(error.hint.contains("'instances' of db"), "{error:?}");
+    }
+
+    #[test]
+    fn a_restart_allows_each_instance_its_stop_grace() {
+        let seconds = |grace, count| restart_timeout(Duration::from_secs(grace), count).as_secs();
+        assert_eq!([seconds(120, 1), seconds(10, 3), seconds(u64::MAX, 2)], [210, 300, 86_400]);
     }
 }
