@@ -20,8 +20,8 @@ PASSWORD = "password"
 T = TypeVar("T")
 
 
-def retry(attempt: Callable[..., T], *arguments: object) -> T:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+def retry(attempt: Callable[..., T], *arguments: object, seconds: float = PATIENCE_SECONDS) -> T:
+    deadline = time.monotonic() + seconds
     while True:
         try:
             return attempt(*arguments)

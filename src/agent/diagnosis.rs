@@ -50,6 +50,8 @@ pub(super) struct Diagnosis {
     pub(super) problems: Vec<Group>,
     /// The nodes, volumes and services without a report, whose problems may be missing.
     pub(super) unknown: BTreeSet<Name>,
+    /// The live nodes among them.
+    pub(super) late: Vec<Name>,
     /// The problems that planned work explains.
     pub(super) planned: BTreeSet<ProblemId>,
     /// This node's name, if it reaches no majority. It cannot tell then whether the others are down.
@@ -63,8 +65,9 @@ impl Diagnosis {
         mut unknown: BTreeSet<Name>,
         planned: BTreeSet<ProblemId>,
     ) -> Self {
-        let live = status.nodes.iter().filter(|node| node.liveness == Liveness::Live).count();
-        let is_minority = live * 2 <= status.nodes.len();
+        let live = status.nodes.iter().filter(|node| node.liveness == Liveness::Live);
+        let late = live.clone().filter_map(|node| unknown.get(&node.name)).cloned().collect();
+        let is_minority = live.count() * 2 <= status.nodes.len();
         // What a minority does not run may be running on the other side.
         let volumes = status.volumes.iter().filter(|volume| {
             volume.state == VolumeState::Unknown
@@ -81,7 +84,7 @@ impl Diagnosis {
             }
         }
         let in_minority = is_minority.then(|| status.viewed_from.clone());
-        Self { problems, unknown, planned, in_minority }
+        Self { problems, unknown, late, planned, in_minority }
     }
 
     /// Whether a report about the subject is missing.
@@ -108,7 +111,15 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
 
 /// What is wrong, for alerts. Nobody waits for it, so a busy node has more time to report than for a status.
 pub(super) async fn diagnose(cx: &Arc<Context>) -> Diagnosis {
-    examine(cx, reports::GATHER_DEADLINE).await.1
+    let (_, mut diagnosis) = examine(cx, reports::GATHER_DEADLINE).await;
+    // Otherwise a live node that never reports would hide its problems for good.
+    for node in &diagnosis.late {
+        let id = Kind::LinkDown.of_node(&cx.name).peer(node).item("status");
+        let text = format!("node {node} is up, but does not report its status");
+        diagnosis.planned.insert(id.clone());
+        diagnosis.problems.extend(causes::group(vec![Finding::warning(id, text)]));
+    }
+    diagnosis
 }
 
 /// The status without its problems, and those.

@@ -23,6 +23,9 @@ pub(crate) struct Finding {
     /// Whether `command` forces a promotion.
     #[serde(skip)]
     pub(crate) is_forced: bool,
+    /// Whether a healthy cluster passes through this state, as in a drain or a rolling update.
+    #[serde(skip)]
+    pub(crate) is_transient: bool,
 }
 
 /// The wording of one entry for several volumes.
@@ -45,6 +48,7 @@ impl Finding {
             causes: Vec::new(),
             plural: None,
             is_forced: false,
+            is_transient: false,
         }
     }
 
@@ -74,6 +78,10 @@ impl Finding {
     pub(crate) fn caused_by(mut self, causes: impl IntoIterator<Item = ProblemId>) -> Self {
         self.causes.extend(causes);
         self
+    }
+
+    pub(crate) fn transient(self) -> Self {
+        Self { is_transient: true, ..self }
     }
 
     pub(crate) fn plural(self, predicate: String) -> Self {

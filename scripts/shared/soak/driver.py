@@ -24,6 +24,8 @@ from shared.soak.verdicts import Alert, History, Incident, Verdict, Write
 RECEIVER_PORT = 8099
 WRITE_INTERVAL_SECONDS = 6
 BACKUP_INTERVAL_SECONDS = 600
+# Members return to an undrained host one at a time.
+RECOVERY_SECONDS = 600
 # An alert about a backup ends with the next backup.
 RESOLUTION_SECONDS = BACKUP_INTERVAL_SECONDS + 180
 
@@ -153,7 +155,7 @@ class Soak:
         self.history.operations.append("upgrade")
 
     def await_recovery(self) -> None:
-        retry(cluster.require_health)
+        retry(cluster.require_health, seconds=RECOVERY_SECONDS)
         since = time.time()
         for client in self.clients:
             retry(client.require_write, since)

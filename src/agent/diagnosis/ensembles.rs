@@ -172,7 +172,8 @@ fn risk(
         "the loss of {domain} would leave {name} with {} of its {size} members",
         count - there
     );
-    Some(Finding::warning(id, text).command((there > 1).then(|| "flocker rebalance".to_owned())))
+    let command = (there > 1).then(|| "flocker rebalance".to_owned());
+    Some(Finding::warning(id, text).transient().command(command))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(super) fn findings(cx: &Context) -> Vec<Finding> {
             .caused_by(image.missing.iter().map(|node| Kind::DiskFull.of_node(&cx.name_of(*node))))
             .caused_by(held.map(|(node, _)| Kind::NodeDown.of_node(&cx.name_of(*node))))
             .caused_by([Kind::ServiceDown.of_service(service)]);
-        found.entry(name).or_insert(finding);
+        found.entry(name).or_insert(Finding { is_transient: is_being_copied(&image), ..finding });
     }
     found.into_values().collect()
 }

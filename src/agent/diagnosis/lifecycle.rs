@@ -7,7 +7,7 @@ use crate::agent::context::placement::{hosts, needs_of};
 use crate::agent::finding::{Finding, Kind};
 use crate::agent::model::Decode as _;
 use crate::agent::placement::instances::{Site, shares};
-use crate::agent::state::lifecycle::{Phase, effective, is_unhealthy, named, schedule};
+use crate::agent::state::lifecycle::{Phase, effective, fallback, is_unhealthy, named, schedule};
 use crate::agent::state::{docker_stops, local_data, updates};
 use crate::api::{ApiError, ServiceState, ServiceStatus, Status};
 
@@ -90,8 +90,9 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
         let Some(spec) = view.service(&shown.id).map(|it| &it.spec).filter(|it| !it.stopped) else {
             continue;
         };
-        let (name, is_down) =
-            (&spec.name, matches!(shown.state, ServiceState::Stopped | ServiceState::Unknown));
+        let name = &spec.name;
+        let is_down = shown.state == ServiceState::Stopped
+            || (shown.state == ServiceState::Unknown && fallback(&view, spec).is_none());
         examine_docker_stops(cx, spec, shown, found);
         match cx.phase(spec) {
             Phase::Active => {}
@@ -117,7 +118,8 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
                 let text = format!("{subject} {name} {}{which}", waits_for(&dependency));
                 let kind = if is_down { Kind::ServiceDown } else { Kind::UpdateStalled };
                 let cause = is_down.then(|| Kind::ServiceDown.of_service(&dependency.service));
-                found.push(Finding::warning(kind.of_service(name), text).caused_by(cause));
+                let waiting = Finding::warning(kind.of_service(name), text).caused_by(cause);
+                found.push(Finding { is_transient: !is_down && which.is_empty(), ..waiting });
             }
         }
     }

@@ -20,7 +20,8 @@ pub(super) fn examine(cx: &Context, found: &mut Vec<Finding>) {
         let (name, mark) = (&node.spec.name, mark_of(node.store));
         if count > 0 {
             let text = format!("node {name} is {mark}, and is still master of {count} volume(s)");
-            let incomplete = Finding::warning(Kind::DrainIncomplete.of_node(name), text);
+            let incomplete =
+                Finding::warning(Kind::DrainIncomplete.of_node(name), text).transient();
             found.push(incomplete.command(format!("flocker node drain {name} --dry-run")));
         }
     }
@@ -39,7 +40,11 @@ pub(super) fn examine(cx: &Context, found: &mut Vec<Finding>) {
                 host.name
             );
             let id = Kind::Misplaced.of_service(name).on(&cx.name_of(host.store()));
-            found.push(Finding::warning(id, text).command(format!("flocker service show {name}")));
+            found.push(
+                Finding::warning(id, text)
+                    .transient()
+                    .command(format!("flocker service show {name}")),
+            );
         }
     }
 }

@@ -109,6 +109,7 @@ pub(super) fn risk(cx: &Context, view: &MapView, pair: &Pair<'_>) -> Option<Find
             "the loss of node {node} would take fixed primary {name}, and leave no read replica"
         );
         Finding::warning(Kind::MemberMajority.of_service(name), text)
+            .transient()
             .command(is_crowded.then(|| "flocker rebalance".to_owned()))
     })
 }

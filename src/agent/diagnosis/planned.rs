@@ -6,41 +6,26 @@ use flocker_gossip::map::MapView;
 
 use crate::agent::context::Context;
 use crate::agent::finding::{Finding, Kind};
-use crate::agent::state::operation_records::{Kind as Operation, Record, Subject};
-use crate::api::{ProblemId, Severity};
+use crate::agent::state::operation_records::{Record, Subject};
+use crate::api::ProblemId;
 
 pub(super) fn problems(cx: &Context, found: &[Finding]) -> BTreeSet<ProblemId> {
     let view = cx.map_view();
     let running: Vec<_> =
         super::operation_records::entries(cx).filter(|(_, entry)| !entry.interrupted).collect();
     let is_planned = |finding: &&Finding| {
-        is_transition(finding)
+        finding.is_transient
             || running.iter().any(|(record, _)| explains(&view, record, &finding.id))
     };
     found.iter().filter(is_planned).map(|finding| finding.id.clone()).collect()
 }
 
-/// Drains, moves and rolling updates pass through these states, and may outlast their command. A fault
-/// that leads to one is a problem of its own.
-fn is_transition(finding: &Finding) -> bool {
-    finding.severity == Severity::Warning
-        && matches!(
-            finding.id.kind,
-            Kind::DrainIncomplete
-                | Kind::Misplaced
-                | Kind::MemberMajority
-                | Kind::ReleaseIncomplete
-        )
-}
-
 fn explains(view: &MapView, record: &Record, problem: &ProblemId) -> bool {
-    let is_side_effect = match problem.kind {
-        Kind::UpdateStalled => matches!(record.kind, Operation::Deploy | Operation::Rollback),
-        Kind::ServiceDown | Kind::MemberMajority | Kind::RestoreIncomplete => {
-            record.kind.replaces_data()
-        }
-        _ => false,
-    };
+    let is_side_effect = record.kind.replaces_data()
+        && matches!(
+            problem.kind,
+            Kind::ServiceDown | Kind::MemberMajority | Kind::RestoreIncomplete
+        );
     let subject = || match (&problem.subject.service, &problem.subject.volume) {
         (Some(service), _) => Some(Subject::of_service(view, service)),
         (None, volume) => volume.as_ref().map(|volume| Subject::of_volume(view, volume)),
@@ -52,6 +37,7 @@ fn explains(view: &MapView, record: &Record, problem: &ProblemId) -> bool {
 mod tests {
     use super::*;
     use crate::agent::context::operation;
+    use crate::agent::state::operation_records::Kind as Operation;
     use crate::agent::wiring::testing::{TestCluster, name};
 
     #[tokio::test]
@@ -70,12 +56,5 @@ mod tests {
             running.end(Ok(())).await.unwrap();
             assert!(problems(cx, &found).is_empty());
         }
-    }
-
-    #[test]
-    fn a_lost_majority_is_no_transition() {
-        let id = Kind::MemberMajority.of_service(&name("db"));
-        assert!(is_transition(&Finding::warning(id.clone(), String::new())));
-        assert!(!is_transition(&Finding::critical(id, String::new())));
     }
 }

@@ -34,7 +34,8 @@ fn incomplete(view: &MapView, project: &Name, now: WallTime) -> Option<Finding> 
     };
     let number = release.id.number;
     let text = format!("release {number} of project {project} is not fully applied yet");
-    Some(Finding::warning(Kind::ReleaseIncomplete.of_item(project.as_str()), text).reason(&reason))
+    let id = Kind::ReleaseIncomplete.of_item(project.as_str());
+    Some(Finding::warning(id, text).transient().reason(&reason))
 }
 
 fn lost(cx: &Context, view: &MapView, project: &Name) -> Option<Finding> {

@@ -11,6 +11,8 @@ use crate::render;
 
 /// The pause between two refreshes of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// How often `--check` asks while a node's report is late.
+const CHECK_ATTEMPTS: u32 = 10;
 /// The height of a screen whose size is not known.
 const DEFAULT_ROWS: usize = 24;
 /// Moves the cursor to the top, and clears the screen.
@@ -25,7 +27,9 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
         };
     }
     let client = context.client(READING);
-    let status = unless_interrupted(client.status_report(), NOTHING_CHANGED).await?;
+    let attempts = if args.check { CHECK_ATTEMPTS } else { 1 };
+    let status = until_conclusive(attempts, || client.status_report());
+    let status = unless_interrupted(status, NOTHING_CHANGED).await?;
     let needed = status.causes().count();
     show(context, args, status, "").await?;
     if args.check && needed > 0 {
@@ -35,6 +39,20 @@ pub(in crate::cli) async fn run(context: &Context, args: &args::Status) -> Resul
             .into());
     }
     Ok(())
+}
+
+/// Asks again while the status shows no problem, but lacks a report that might.
+async fn until_conclusive<F: Future<Output = Result<StatusReport, ApiError>>>(
+    mut attempts: u32,
+    mut ask: impl FnMut() -> F,
+) -> Result<StatusReport, ApiError> {
+    loop {
+        let report = ask().await?;
+        attempts -= 1;
+        if attempts == 0 || report.status.oldest_fact_ms.is_some() || report.causes().count() > 0 {
+            return Ok(report);
+        }
+    }
 }
 
 async fn watch(context: &Context, args: &args::Status) -> Result<(), Ended> {
@@ -90,4 +108,28 @@ async fn show(
         whole
     };
     output::result(&format!("{before}{text}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_check_asks_until_every_node_has_reported() {
+        for (late, expected) in [(0, 1), (3, 4), (99, CHECK_ATTEMPTS)] {
+            let mut asked = 0;
+            let ask = || {
+                asked += 1;
+                let status = serde_json::json!({
+                    "viewed_from": "a", "at_unix_ms": 0, "cluster": {"id": "01".repeat(16)},
+                    "oldest_fact_ms": (asked > late).then_some(0), "attention": [], "nodes": [],
+                    "volumes": [], "services": [], "routes": [], "trash": [], "operations": [],
+                });
+                let report = StatusReport::new(serde_json::from_value(status).unwrap(), Vec::new());
+                std::future::ready(Ok(report))
+            };
+            until_conclusive(CHECK_ATTEMPTS, ask).await.unwrap();
+            assert_eq!(asked, expected);
+        }
+    }
 }

@@ -20,6 +20,8 @@ use crate::api::{ProblemId, Severity};
 const DELAY: Duration = Duration::from_secs(20);
 /// How long a problem may last while planned work or a node's return explains it.
 const EXPECTED_DELAY: Duration = Duration::from_secs(600);
+/// Connections wait for a primary for 30 s, so a shorter election is no outage.
+const ELECTION_DELAY: Duration = Duration::from_secs(35);
 const NODE_DELAY: Duration = Duration::from_secs(8);
 /// How long a node must be back before its alert ends, and how long if it is flapping.
 const NODE_HOLD: Duration = Duration::from_secs(60);
@@ -127,7 +129,8 @@ impl Tracker {
                 continue;
             }
             self.untold.insert(id.clone());
-            if now.saturating_since(seen.unexpected_since) >= delay(id)
+            let wait = if id.kind == Kind::NoPrimary { ELECTION_DELAY } else { delay(id) };
+            if now.saturating_since(seen.unexpected_since) >= wait
                 || now.saturating_since(seen.first) >= EXPECTED_DELAY
             {
                 let unconfirmed = told.iter().find(|alert| alert.covers(&problem.cause));

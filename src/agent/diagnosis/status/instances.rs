@@ -26,6 +26,7 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
     let silent = sources
         .nodes
         .iter()
+        .filter(|node| !node.witness)
         .any(|node| sources.lives(node.store) && !sources.reports.contains_key(&node.store));
     let state = match serving(&instances) {
         serving if serving >= service.instances => ServiceState::Running,

@@ -124,6 +124,24 @@ fn planned_work_is_an_alert_only_if_it_is_stuck_or_leaves_its_problem_behind() {
 }
 
 #[test]
+fn an_election_is_an_alert_once_it_outlasts_the_held_connections() {
+    let electing = diagnosis(vec![Finding::warning(Kind::NoPrimary.of_item("db"), "none".into())]);
+    let mut watch = Watch::default();
+    assert!(watch.see(&electing, 4).is_empty());
+    assert_eq!(watch.see(&electing, 1), ["Firing: none"]);
+}
+
+#[tokio::test]
+async fn a_live_node_that_never_reports_is_an_alert() {
+    let cluster = TestCluster::without_controllers(2).await;
+    cluster.set_liveness(1, Liveness::Live);
+    cluster.cut_off(1);
+    let silent = Box::pin(diagnose(&cluster.nodes[0].cx)).await;
+    let is_told = |steps| Watch::default().see(&silent, steps).concat().contains("does not report");
+    assert_eq!([9, 61].map(is_told), [false, true]);
+}
+
+#[test]
 fn a_returned_node_has_time_to_catch_up() {
     assert_eq!(Watch::default().play("nnllllll...."), [Firing, Resolved]);
     assert_eq!(Watch::default().play("nnllllllllll"), [Firing, Resolved, Firing]);
