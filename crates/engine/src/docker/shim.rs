@@ -32,6 +32,7 @@ use bollard::query_parameters::{AttachContainerOptions, KillContainerOptions};
 use flocker_model::{HealthCheck, RestartPolicy};
 use flocker_network::kernel::Namespace;
 use futures_util::{Stream, StreamExt as _};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::io::unix::AsyncFd;
@@ -245,6 +246,16 @@ async fn refuse(control: &mut UnixStream, reason: &str) -> anyhow::Result<ExitCo
 pub(super) type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 pub(super) type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
+/// The circumstances in which a container's first process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exit {
+    /// The engine asked for it.
+    Requested,
+    /// Docker had dropped the connection, and had not answered since. So no client of it has asked.
+    WhileDockerWasDown,
+    Other,
+}
+
 struct Shim {
     client: Client,
     created: create::Created,
@@ -361,9 +372,9 @@ impl Shim {
         told.await.map_err(|error| format!("cannot signal the container to start: {error}"))
     }
 
-    /// Waits for the end of the container's first process. Returns whether the engine asked for it.
-    async fn until_exit(&mut self) -> bool {
-        let mut is_asked = false;
+    /// Waits for the end of the container's first process.
+    async fn until_exit(&mut self) -> Exit {
+        let (mut is_asked, mut is_docker_down) = (false, false);
         loop {
             tokio::select! {
                 _ = self.process.readable() => break,
@@ -371,16 +382,30 @@ impl Shim {
                     is_asked = true;
                     self.ask_to_end().await;
                 }
-                () = write_all(&mut self.output), if self.output.is_some() => {}
+                () = write_all(&mut self.output), if self.output.is_some() => {
+                    // A daemon that is up ends the output only after the process has exited.
+                    is_docker_down |= !self.has_exited();
+                }
                 // Docker was restarted and let the container run on.
                 heard = hear_again(&self.client, &self.created.id), if self.output.is_none() => {
+                    is_docker_down &= heard.is_none() || self.has_exited();
                     self.output = heard;
                 }
             }
         }
         self.created.reset_ready_file();
         tokio::time::timeout(LAST_WORDS, write_all(&mut self.output)).await.ok();
-        is_asked
+        match (is_asked, is_docker_down) {
+            (true, _) => Exit::Requested,
+            (false, true) => Exit::WhileDockerWasDown,
+            (false, false) => Exit::Other,
+        }
+    }
+
+    /// Asks the kernel, because the runtime may not have noticed yet.
+    fn has_exited(&self) -> bool {
+        let mut process = [PollFd::new(&self.process, PollFlags::IN)];
+        poll(&mut process, Some(&Timespec::default())) == Ok(1)
     }
 
     /// By the kernel, for Docker may hang. It is asked only for signals that few images want.
@@ -428,28 +453,43 @@ mod tests {
 
     use super::*;
 
+    /// A running container whose output has ended.
+    fn detached(socket: &Path) -> (Shim, std::process::Child) {
+        let path = socket.display().to_string();
+        let client = Client::connect_with_unix(&path, 120, bollard::API_DEFAULT_VERSION);
+        let container =
+            std::process::Command::new("sleep").arg("1000").spawn().expect("sleep runs");
+        let process = Running::handle(container.id()).and_then(watch::readable_fd);
+        let attended = Shim {
+            client: client.expect("a client"),
+            created: create::Created::default(),
+            address: ([127, 0, 0, 1], 1).into(),
+            process: process.expect("a handle"),
+            stop_signal: "SIGTERM".to_owned(),
+            output: Some(Box::pin(futures_util::stream::empty())),
+            attachment: None,
+            input: Box::pin(tokio::io::sink()),
+            asked: signal(SignalKind::user_defined2()).expect("hears signals"),
+        };
+        (attended, container)
+    }
+
+    #[tokio::test]
+    async fn output_that_ends_after_the_exit_is_no_outage_of_docker() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let (mut attended, mut container) = detached(file.path());
+        container.kill().expect("kills");
+        container.wait().expect("ends");
+        assert_eq!(attended.until_exit().await, Exit::Other);
+    }
+
     /// As systemd's socket is while dockerd starts: it takes connections, and nobody answers.
     #[tokio::test(start_paused = true)]
     async fn the_end_is_noticed_while_docker_does_not_answer() {
         let folder = tempfile::tempdir().expect("a folder");
         let socket = folder.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).expect("listens");
-        let path = socket.display().to_string();
-        let client = Client::connect_with_unix(&path, 120, bollard::API_DEFAULT_VERSION);
-        let mut container =
-            std::process::Command::new("sleep").arg("1000").spawn().expect("sleep runs");
-        let process = Running::handle(container.id()).and_then(watch::readable_fd);
-        let mut attended = Shim {
-            client: client.expect("a client"),
-            created: create::Created::default(),
-            address: ([127, 0, 0, 1], 1).into(),
-            process: process.expect("a handle"),
-            stop_signal: "SIGTERM".to_owned(),
-            output: None,
-            attachment: None,
-            input: Box::pin(tokio::io::sink()),
-            asked: signal(SignalKind::user_defined2()).expect("hears signals"),
-        };
+        let (mut attended, mut container) = detached(&socket);
         let ending = async {
             let asked = listener.accept().await.expect("it asks for the output");
             tokio::time::resume();
@@ -458,7 +498,7 @@ mod tests {
             asked
         };
         let both = async { tokio::join!(attended.until_exit(), ending).0 };
-        let is_asked = tokio::time::timeout(Duration::from_secs(10), both).await;
-        assert!(!is_asked.expect("it is not deaf"));
+        let exit = tokio::time::timeout(Duration::from_secs(10), both).await;
+        assert_eq!(exit.expect("it is noticed"), Exit::WhileDockerWasDown);
     }
 }

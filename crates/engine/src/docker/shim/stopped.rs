@@ -17,7 +17,7 @@ use futures_util::stream::BoxStream;
 use tokio::time::sleep;
 
 use super::notices::{Notice, Notifier, SOCKET};
-use super::{CODE_LIMIT, Order, Shim, Started, hear, wait};
+use super::{CODE_LIMIT, Exit, Order, Shim, Started, hear, wait};
 use crate::docker::{create, words};
 use crate::watch::{self, Running};
 
@@ -50,8 +50,11 @@ impl Shim {
         let is_service = !order.is_attached && !order.container.spec.options.job;
         let mut started = BEGINNING;
         loop {
-            if self.until_exit().await {
-                return wait(&client, &id, CODE_LIMIT).await;
+            match self.until_exit().await {
+                Exit::Requested => return wait(&client, &id, CODE_LIMIT).await,
+                // After a crash, the next daemon stops the containers that it finds, with the event `stop`.
+                Exit::WhileDockerWasDown => return wait(&client, &id, limit).await,
+                Exit::Other => {}
             }
             let exit = Box::pin(wait(&client, &id, limit));
             if !is_service || !order.state_dir.join(SOCKET).exists() {
@@ -120,7 +123,8 @@ fn events<'a>(client: &'a Client, id: &str, since: Duration) -> Events<'a> {
     client.events(Some(options)).boxed()
 }
 
-/// Only `docker stop` and `docker restart` cause the event `stop`. In a restart, `exit` may never end.
+/// While the daemon serves, only `docker stop` and `docker restart` cause the event `stop`.
+/// In a restart, `exit` may never end.
 async fn classify(
     mut events: Events<'_>,
     mut exit: impl Future<Output = Option<u8>> + Unpin,
