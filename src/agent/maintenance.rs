@@ -24,6 +24,8 @@ pub(crate) mod compose_return;
 mod disk_health;
 pub(crate) mod dns;
 mod event_history;
+#[cfg(target_env = "gnu")]
+mod heap;
 pub(crate) mod local_data;
 pub(crate) mod node_removal;
 pub(crate) mod pairs;
@@ -61,6 +63,8 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
     let [one, disk, clock, peers, services, routes] = [0; 6].map(|_| Arc::clone(cx));
     supervisor.spawn("upkeep", move |stop| run(Arc::clone(&one), stop));
     supervisor.spawn("disk", move |stop| disk_health::watch_disk(Arc::clone(&disk), stop));
+    #[cfg(target_env = "gnu")]
+    supervisor.spawn("heap", heap::run);
     let [pool, sizes] = [0; 2].map(|_| Arc::clone(cx));
     supervisor.spawn("pool", move |stop| space::watch_pool(Arc::clone(&pool), stop));
     supervisor.spawn("sizes", move |stop| space::measure_volumes(Arc::clone(&sizes), stop));

@@ -1,0 +1,41 @@
+//! Returns freed memory to the system. By default, each of glibc's arenas keeps most of its peak size, so an agent
+//! would grow whenever another thread does the work of a backup or a large transfer.
+#![expect(unsafe_code, reason = "std has no interface to the allocator's settings")]
+
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio_util::sync::CancellationToken;
+
+use crate::task::spawn_blocking;
+
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
+/// Larger blocks are unmapped when they are freed. The buffers of streams are smaller, and are reused.
+const MMAP_THRESHOLD: i32 = (4 << 20) + 4096;
+
+pub(super) async fn run(stop: CancellationToken) -> Result<()> {
+    fix_thresholds();
+    while stop.run_until_cancelled(tokio::time::sleep(TRIM_INTERVAL)).await.is_some() {
+        spawn_blocking(trim).await?;
+    }
+    Ok(())
+}
+
+/// Otherwise glibc raises both with the largest block that was ever freed.
+fn fix_thresholds() {
+    for (option, bytes) in
+        [(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD), (libc::M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD)]
+    {
+        // SAFETY: it takes no pointer, and either limit may change at any time.
+        unsafe { libc::mallopt(option, bytes) };
+    }
+}
+
+/// Releases the free pages between blocks that are in use.
+fn trim() {
+    // SAFETY: it locks each arena, and touches only free memory.
+    unsafe { libc::malloc_trim(0) };
+}
+
+#[cfg(test)]
+mod tests;
