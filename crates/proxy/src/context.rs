@@ -414,6 +414,11 @@ impl Shared {
         Balancer::new(places.iter().filter_map(way).collect(), shared, distant)
     }
 
+    /// A route to a node that the table may not name yet.
+    pub(crate) fn route_to(&self, node: StoreId) -> Option<Arc<Route>> {
+        self.route(&mut self.changing(), Place::Remote { node })
+    }
+
     fn route(&self, peers: &mut HashMap<StoreId, Arc<Pool>>, place: Place) -> Option<Arc<Route>> {
         let new = |target| Pool::new(target, self.context.clone());
         let pool = match place {

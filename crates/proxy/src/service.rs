@@ -220,6 +220,10 @@ impl Service {
         wanted.iter().copied().find(|port| exposed.contains(port))
     }
 
+    pub(crate) fn main_port(&self) -> Option<u16> {
+        self.exposed.load().first().copied()
+    }
+
     pub(crate) fn is_side_port(&self, port: Option<u16>) -> bool {
         self.exposed.load().iter().skip(1).any(|it| Some(*it) == port)
     }

@@ -37,7 +37,7 @@ pub(crate) const PUBLISHED: HeaderName = HeaderName::from_static("flocker-publis
 /// On an HTTP request: the client's node knows that the service has access rules, and applied them. It has the name
 /// of [`PORT`] because every release removes that from a client's request, so it cannot be forged through an old node.
 pub(crate) const CHECKED: HeaderName = PORT;
-/// On a response: nothing of the request was acted on.
+/// On a response: nothing of the request was acted on. Its value is `unsent`, or the id of the node to ask instead.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("flocker-refused");
 
 /// What a peer upgrades to for a plain connection: its client's bytes, which no request comes before.

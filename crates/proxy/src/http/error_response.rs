@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use flocker_base::Clock;
+use flocker_base::StoreId;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{HeaderMap, Response, StatusCode};
 
@@ -30,13 +31,22 @@ pub(crate) struct ErrorResponse {
     pub(crate) retry: bool,
     /// Nothing of the request was acted on and a peer that forwarded it may send it again.
     pub(crate) handed_back: bool,
+    /// The node to which that peer should send it.
+    pub(crate) moved_to: Option<StoreId>,
     /// The connection can't be used any further.
     pub(crate) close: bool,
 }
 
 impl ErrorResponse {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { status, text: text.into(), retry: false, handed_back: false, close: false }
+        Self {
+            status,
+            text: text.into(),
+            retry: false,
+            handed_back: false,
+            moved_to: None,
+            close: false,
+        }
     }
 
     pub(crate) fn bad_request(text: impl Into<String>) -> Self {
@@ -181,7 +191,8 @@ impl ErrorResponse {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         if self.handed_back && to_peer {
-            headers.insert(REFUSED, HeaderValue::from_static("unsent"));
+            let node = self.moved_to.map(|node| http_headers::value(&node.to_string()));
+            headers.insert(REFUSED, node.unwrap_or(HeaderValue::from_static("unsent")));
         }
         headers
     }

@@ -57,6 +57,8 @@ pub(crate) struct Exchange<'a> {
     pub(crate) is_checked: bool,
     /// A container has just refused the port that the client asked for.
     is_port_closed: bool,
+    /// The node that a peer has just named as the service's new one.
+    moved_to: Option<StoreId>,
 }
 
 struct Spare {
@@ -95,6 +97,7 @@ impl<'a> Exchange<'a> {
             since: None,
             is_checked: false,
             is_port_closed: false,
+            moved_to: None,
         }
     }
 
@@ -126,7 +129,7 @@ impl<'a> Exchange<'a> {
         let (mut tried, is_get) = (Vec::new(), request.method() == Method::GET);
         let mut retries = 0;
         loop {
-            if pass.turn(from_peer, &tried) {
+            if self.follow_redirect(&mut pass, &tried) || pass.turn(from_peer, &tried) {
                 pass.work = (self.wants != Wants::Plain).then(|| {
                     self.service.activities.requests.enter(self.client, line_of(&request))
                 });
@@ -161,6 +164,13 @@ impl<'a> Exchange<'a> {
             }
             pass = entry.verdict().await.map_err(|why| self.refused(why))?;
         }
+    }
+
+    /// Returns whether a peer has named a node that was not tried yet. The pass is then for that node.
+    fn follow_redirect(&mut self, pass: &mut Pass, tried: &[Place]) -> bool {
+        let node = self.moved_to.take().filter(|&node| !tried.contains(&Place::Remote { node }));
+        let route = node.and_then(|node| self.session.shared.route_to(node));
+        route.inspect(|route| pass.redirect(route)).is_some()
     }
 
     /// Sends the request to the place that the pass is for.
@@ -222,6 +232,10 @@ impl<'a> Exchange<'a> {
                 Sent::Switched(response, io, early) => {
                     return self.switched(response, io, early, &pass);
                 }
+                // None of the client's bytes is sent before the peer has answered.
+                Sent::Failed(_) | Sent::Lost if self.wants == Wants::Plain => {
+                    return self.handed_back(pass);
+                }
                 Sent::Failed(error) => return Err(self.broken(&error)),
                 Sent::Expired(what) => {
                     return Err(ErrorResponse::expired(&self.service.label(), what));
@@ -255,6 +269,10 @@ impl<'a> Exchange<'a> {
         let config = &self.session.shared.config;
         if self.hops.contains(&node) || self.hops.len() >= config.max_hops {
             return Err(self.disagreement());
+        }
+        // A tunnel that this node relayed would end with this node, which may have been drained in order to stop.
+        if self.session.origin.is_peer() && matches!(self.wants, Wants::Plain | Wants::Upgrade) {
+            return Err(ErrorResponse { moved_to: Some(node), ..self.disagreement() });
         }
         self.service.count_forwarded();
         let headers = request.headers_mut();
@@ -326,7 +344,8 @@ impl<'a> Exchange<'a> {
         pass: Pass,
     ) -> Result<Attempt, ErrorResponse> {
         let forwarded = matches!(pass.route().place(), Place::Remote { .. });
-        if forwarded && response.headers().contains_key(REFUSED) {
+        if forwarded && let Some(refusal) = response.headers().get(REFUSED) {
+            self.moved_to = refusal.to_str().ok().and_then(|node| node.parse().ok());
             drop((response, upstream));
             return self.handed_back(pass);
         }

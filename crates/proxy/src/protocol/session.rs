@@ -330,7 +330,8 @@ impl Connection<'_> {
         if from_server.is_empty() && postgres::is_opening(from_client) {
             return Box::pin(postgres::open(self, server)).await;
         }
-        if from_server.is_empty() && redis::is_command(from_client) {
+        let port = self.port.or_else(|| self.service.main_port());
+        if from_server.is_empty() && redis::is_command(from_client, port) {
             if held >= driver::LONG_HOLD && self.has_client_left() {
                 return Ok(());
             }

@@ -3,6 +3,7 @@
 //! requests. It makes no decisions.
 
 pub(crate) mod core;
+mod pass;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -14,25 +15,10 @@ use flocker_base::{BootTime, Clock, StoreId};
 use tokio::sync::oneshot;
 
 use self::core::{Command, Event, GateCore, Limits, Refusal, Ticket, Version, Waiter};
+pub(crate) use self::pass::Pass;
 use crate::routing::table::{Place, is_lost};
 use crate::service::balancer::Balancer;
-use crate::service::requests::RequestGuard;
 use crate::upstream::pool::{Route, UnderWay};
-
-/// The right to send one request to one place. It counts as in flight until dropped.
-#[derive(Debug)]
-pub(crate) struct Pass {
-    gate: Arc<Gate>,
-    places: Arc<Balancer>,
-    to: UnderWay,
-    version: Version,
-    ticket: Ticket,
-    since: Option<BootTime>,
-    ended: bool,
-    is_answered: bool,
-    /// None for an endless stream, which a move does not wait for.
-    pub(crate) work: Option<RequestGuard>,
-}
 
 /// Places to try again once in a while, until one answers.
 #[derive(Debug)]
@@ -405,52 +391,6 @@ impl State {
             }
         }
         ran
-    }
-}
-
-impl Pass {
-    /// Where the request may be sent.
-    pub(crate) const fn route(&self) -> &Arc<Route> {
-        self.to.route()
-    }
-
-    /// When the request first waited, if it did.
-    pub(crate) const fn since(&self) -> Option<BootTime> {
-        self.since
-    }
-
-    /// Whether any of the service's places takes any request.
-    pub(crate) fn is_shared(&self) -> bool {
-        self.places.are_shared()
-    }
-
-    /// A part of the answer is handed over, and more is to come.
-    pub(crate) fn note_answer(&mut self) {
-        if !std::mem::replace(&mut self.is_answered, true) {
-            self.gate.answered.fetch_add(1, Relaxed);
-        }
-    }
-
-    /// Has the request go to the place whose turn it is; says whether there is one that was not tried.
-    pub(crate) fn turn(&mut self, from_peer: bool, tried: &[Place]) -> bool {
-        let Some(next) = self.places.next(from_peer, tried) else { return false };
-        if !Arc::ptr_eq(next, self.to.route()) {
-            self.to = UnderWay::to(next);
-        }
-        true
-    }
-}
-
-impl Drop for Pass {
-    fn drop(&mut self) {
-        if self.is_answered {
-            self.gate.answered.fetch_sub(1, Relaxed);
-        }
-        if !self.ended {
-            let mut state = self.gate.lock();
-            state.core_step(BootTime::ZERO, Event::Finish);
-            self.gate.run(state);
-        }
     }
 }
 

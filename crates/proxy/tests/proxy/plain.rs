@@ -200,6 +200,41 @@ async fn a_connection_waits_while_the_service_moves() {
     }
 }
 
+#[tokio::test]
+async fn a_held_connection_bypasses_the_old_node_before_its_own_has_heard_of_the_move() {
+    let mesh = Mesh::new();
+    let ([old, entry], new) = (pair(&mesh).await, mesh.node(3, config()).await);
+    old.proxy.hold(SERVICE);
+    let moving = async {
+        eventually("it is held", || old.proxy.stats(SERVICE).held == 1).await;
+        // At first each of the two names the other.
+        new.remote(old.id);
+        old.remote(new.id);
+        old.proxy.release(SERVICE);
+        eventually("both have refused it", || new.proxy.stats(SERVICE).requests >= 2).await;
+        new.route(Place::Local { address: backend(&mesh).await, epoch: epoch(2) });
+    };
+    let (_client, ()) = tokio::join!(greeted(entry.open_port(&mesh).await), moving);
+    assert_eq!([&entry, &old, &new].map(|it| it.proxy.stats(SERVICE).tunnels), [1, 0, 1]);
+    let failed_over = routes(Place::Remote { node: old.id });
+    entry.proxy.set_routes(&RouteTable { silent: [new.id].into(), ..failed_over });
+    eventually("it ends with the new node", || entry.proxy.stats(SERVICE).tunnels == 0).await;
+}
+
+#[tokio::test]
+async fn a_connection_outlasts_the_node_that_held_it() {
+    let mesh = Mesh::new();
+    let [old, entry] = pair(&mesh).await;
+    old.proxy.hold(SERVICE);
+    let failing = async {
+        eventually("it is held", || old.proxy.stats(SERVICE).held == 1).await;
+        let table = routes(Place::Local { address: backend(&mesh).await, epoch: epoch(2) });
+        entry.proxy.set_routes(&RouteTable { silent: [old.id].into(), ..table });
+    };
+    tokio::join!(greeted(entry.open_port(&mesh).await), failing);
+    assert_eq!(entry.proxy.stats(SERVICE).failed, 0);
+}
+
 /// The node that hosts PostgreSQL, as far as that says whether a transaction is open, and one that does not.
 async fn postgres_pair(mesh: &Mesh) -> [Node; 2] {
     let address = raw_backend(mesh, |_, mut stream| async move {

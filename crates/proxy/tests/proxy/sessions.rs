@@ -82,7 +82,7 @@ struct Cluster {
     master: usize,
     epoch: u64,
     directory: TempDir,
-    _mesh: Mesh,
+    mesh: Mesh,
 }
 
 impl Cluster {
@@ -115,7 +115,7 @@ impl Cluster {
         }
         let (ports, server, master, epoch) = ([links, ports].concat(), None, 0, 1);
         let mut cluster =
-            Self { recipe, nodes, ports, address, server, master, epoch, directory, _mesh: mesh };
+            Self { recipe, nodes, ports, address, server, master, epoch, directory, mesh };
         let initialized = cluster.script(recipe.initialize).output().await.expect("sh");
         assert!(initialized.status.success(), "{initialized:?}");
         cluster.serve().await;

@@ -124,3 +124,12 @@ async fn a_refused_upgrade_is_an_ordinary_answer() {
     let answer = raw(node.address, both.as_bytes(), Duration::from_secs(5)).await;
     assert_eq!(answer.matches("HTTP/1.1 200").count(), 2, "{answer}");
 }
+
+#[tokio::test]
+async fn a_websocket_bypasses_the_node_that_its_service_has_left() {
+    let mesh = Mesh::new();
+    let ([new, old], entry) = (pair(&mesh, config()).await, mesh.node(3, config()).await);
+    entry.remote(old.id);
+    let _client = open(&entry).await;
+    assert_eq!([entry, old, new].map(|it| it.proxy.stats(SERVICE).tunnels), [1, 0, 1]);
+}

@@ -168,7 +168,7 @@ impl Connection<'_> {
                         return Ok(server);
                     }
                 }
-                // The old node may stop while it holds the connection.
+                // The new server may not listen on this port yet.
                 Err(refusal) if refusal.status == StatusCode::BAD_GATEWAY => {}
                 Err(refusal) => {
                     departure.returning = None;

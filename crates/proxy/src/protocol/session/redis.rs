@@ -28,6 +28,7 @@ mod scans;
 mod scripts;
 mod subscriptions;
 
+const DEFAULT_PORT: u16 = 6379;
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 #[derive(Debug)]
@@ -77,9 +78,17 @@ impl Redis {
     }
 }
 
-/// Whether a client's first bytes are a command.
-pub(super) fn is_command(bytes: &[u8]) -> bool {
+/// Whether a client's first bytes are a command. A part of one, or an inline command, could be of another protocol, so
+/// these count only on Redis's own port.
+pub(super) fn is_command(bytes: &[u8], port: Option<u16>) -> bool {
+    let is_inline = || {
+        bytes.first().is_some_and(u8::is_ascii_alphabetic)
+            && bytes.contains(&b'\n')
+            && !super::http::is_request(bytes)
+            && !bytes.starts_with(b"PRI * ")
+    };
     matches!(resp::arguments(bytes, 1), Ok(Some(_)))
+        || port == Some(DEFAULT_PORT) && (bytes.starts_with(b"*") || is_inline())
 }
 
 async fn call(server: &mut Backend, command: &[u8]) -> io::Result<bytes::Bytes> {
@@ -205,5 +214,25 @@ pub(super) fn read_any(bytes: &[u8]) {
     });
     if let Ok(Some(((), length))) = resp::whole(bytes) {
         assert!(length <= bytes.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_and_inline_commands_count_only_on_the_port_of_redis() {
+        for (bytes, expected) in [
+            ("*1\r\n$4\r\nPING\r\n", [true, true]),
+            ("*1\r\n", [true, false]),
+            ("get key\n", [true, false]),
+            ("GET / HTTP/1.1\r\n", [false, false]),
+            ("PRI * HTTP/2.0\r\n", [false, false]),
+            ("\x16\x03\x01\n", [false, false]),
+        ] {
+            let found = [6379, 11211].map(|port| is_command(bytes.as_bytes(), Some(port)));
+            assert_eq!(found, expected, "{bytes:?}");
+        }
     }
 }

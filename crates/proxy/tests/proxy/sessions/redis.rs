@@ -348,3 +348,29 @@ async fn a_command_that_times_out_in_the_switch_gets_the_servers_empty_reply() {
         assert_eq!(worker.call("LLEN jobs").await, ":1");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_inline_or_split_first_command_waits_for_a_loading_server() {
+    const OPEN: Recipe = Recipe {
+        serve: r#"exec redis-server --bind "$HOST" --port "$PORT" --protected-mode no --save 3600 1 \
+            --rdbcompression no --key-load-delay 10000 --loading-process-events-interval-bytes 1024"#,
+        ..REDIS
+    };
+    let mut cluster = Cluster::start(&OPEN).await;
+    let mut filler = Client::connect(cluster.port(0), &[]).await;
+    for key in 0..100 {
+        assert_eq!(filler.call(&format!("SET {key} {}", "x".repeat(1024))).await, "+OK");
+    }
+    drop(filler);
+    for parts in [["DBSIZE\r\n", ""], ["*1\r\n", "$6\r\nDBSIZE\r\n"]] {
+        cluster.move_on(false).await;
+        let address = cluster.nodes[0].open_link_to_port(&cluster.mesh, 6379).await;
+        let mut client =
+            Client(BufReader::new(TcpStream::connect(address).await.expect("connect")));
+        for part in parts {
+            client.0.write_all(part.as_bytes()).await.expect("write");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(client.reply().await, ":100", "{parts:?}");
+    }
+}
