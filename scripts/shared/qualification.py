@@ -21,7 +21,7 @@ BUILD = "release_files"
 STEP_LIMIT_SECONDS = 12 * 3600
 # These say where inputs are. The other variables of the tests can shorten a step, or give it another binary.
 KEPT_VARIABLES = ("FLOCKER_COMPOSE_FILES", "FLOCKER_CLUSTER_FILES", "FLOCKER_RELEASES", "FLOCKER_DEBIAN_MIRROR")
-DROPPED_PREFIXES = ("FLOCKER_", "NEXTEST_", "PROPTEST_", "FUZZ_", "HOSTS_BIN")
+DROPPED_PREFIXES = ("FLOCKER_", "NEXTEST_", "PROPTEST_", "FUZZ_", "HOSTS_BIN", "RUSTFLAGS", "CARGO_PROFILE_")
 
 Outcome = Literal["passed", "failed", "skipped", "interrupted"]
 
@@ -137,11 +137,14 @@ class Qualification:
         say(f"{step}: {log}")
         began = time.monotonic()
         code = self.execute(step, log)
-        require(self.clean_commit() == self.commit, f"another commit was checked out during {step}")
         attempt.outcome = outcome_of(step, code, log.read_text(errors="replace"))
         attempt.seconds = round(time.monotonic() - began)
         if step == BUILD:
             attempt.files = self.digest()
+        if attempt.outcome == "failed":
+            # It counts even if the step has changed the checkout, as a fuzzer does that saves its input.
+            self.save(attempts)
+        require(self.clean_commit() == self.commit, f"another commit was checked out during {step}")
         self.save(attempts)
         say(f"{step}: {attempt.outcome}")
         return attempt.outcome

@@ -64,8 +64,8 @@ class Runs(TestCase):
         self.expect("failed", "not run", "not run")
 
     def test_steps_get_the_released_binary_and_no_shortcut(self) -> None:
-        check = 'cmp "$FLOCKER_BIN" "$FLOCKER_NEW_RELEASE"/*; test -z "$FLOCKER_ROUNDS"'
-        self.open(one=check, FLOCKER_BIN="/bin/true", FLOCKER_ROUNDS="1").run([])
+        check = 'cmp "$FLOCKER_BIN" "$FLOCKER_NEW_RELEASE"/*; test -z "$FLOCKER_ROUNDS$RUSTFLAGS"'
+        self.open(one=check, FLOCKER_BIN="/bin/true", FLOCKER_ROUNDS="1", RUSTFLAGS="-O").run([])
         self.expect("passed", "passed", "passed")
 
     def test_results_do_not_outlast_their_files_or_their_commit(self) -> None:
@@ -82,6 +82,11 @@ class Runs(TestCase):
         self.expect("passed", "interrupted", "not run")
         self.open().run([])
         self.expect("passed", "passed", "passed")
+
+    def test_a_failure_that_leaves_a_file_is_recorded(self) -> None:
+        self.assertRaisesRegex(CheckError, "has changes", self.open(one="touch input; false").run, [])
+        self.shell("rm input")
+        self.expect("passed", "failed", "not run")
 
     def test_refusals_name_their_cause(self) -> None:
         qualification = self.open()
