@@ -55,6 +55,8 @@ pub(crate) struct Exchange<'a> {
     pub(crate) since: Option<BootTime>,
     /// Whether a peer is sent [`CHECKED`].
     pub(crate) is_checked: bool,
+    /// Whether the sender holds the body back until it gets `100 Continue`.
+    pub(crate) expects_continue: bool,
     /// A container has just refused the port that the client asked for.
     is_port_closed: bool,
     /// The node that a peer has just named as the service's new one.
@@ -96,6 +98,7 @@ impl<'a> Exchange<'a> {
             proceed: None,
             since: None,
             is_checked: false,
+            expects_continue: false,
             is_port_closed: false,
             moved_to: None,
         }
@@ -169,6 +172,7 @@ impl<'a> Exchange<'a> {
     /// Returns whether a peer has named a node that was not tried yet. The pass is then for that node.
     fn follow_redirect(&mut self, pass: &mut Pass, tried: &[Place]) -> bool {
         let node = self.moved_to.take().filter(|&node| !tried.contains(&Place::Remote { node }));
+        let node = node.filter(|_| tried.len() < self.session.shared.config.max_hops);
         let route = node.and_then(|node| self.session.shared.route_to(node));
         route.inspect(|route| pass.redirect(route)).is_some()
     }
@@ -234,6 +238,7 @@ impl<'a> Exchange<'a> {
                 }
                 // None of the client's bytes is sent before the peer has answered.
                 Sent::Failed(_) | Sent::Lost if self.wants == Wants::Plain => {
+                    tracing::debug!(service = %self.service.label(), "the peer did not answer");
                     return self.handed_back(pass);
                 }
                 Sent::Failed(error) => return Err(self.broken(&error)),
@@ -270,8 +275,12 @@ impl<'a> Exchange<'a> {
         if self.hops.contains(&node) || self.hops.len() >= config.max_hops {
             return Err(self.disagreement());
         }
-        // A tunnel that this node relayed would end with this node, which may have been drained in order to stop.
-        if self.session.origin.is_peer() && matches!(self.wants, Wants::Plain | Wants::Upgrade) {
+        let size = request.body().size_hint();
+        let fits = size.upper().is_some_and(|length| length <= config.replay_bytes as u64);
+        // What this node relays ends with it, and it may have been drained in order to stop.
+        // So it relays only what the peer cannot send again.
+        let can_resend = self.wants != Wants::Call && (fits || self.expects_continue);
+        if self.session.origin.is_peer() && can_resend {
             return Err(ErrorResponse { moved_to: Some(node), ..self.disagreement() });
         }
         self.service.count_forwarded();
@@ -294,9 +303,7 @@ impl<'a> Exchange<'a> {
             self.keep(&request, None);
             return Ok(request);
         }
-        let size = request.body().size_hint();
-        let waits = self.wants != Wants::Call
-            && size.upper().is_none_or(|length| length > config.replay_bytes as u64);
+        let waits = self.wants != Wants::Call && !fits;
         if (waits || size.lower() <= config.replay_bytes as u64)
             && let Some(body) = request.body_mut().take_live()
         {

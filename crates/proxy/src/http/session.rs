@@ -147,13 +147,15 @@ impl Session {
             if wants == Wants::Plain
                 && let Some(beside) = SideChannel::asked(request.headers(), &self.origin)
             {
-                return side_channel::answer(self, &service, &beside?, &hops).await;
+                return side_channel::answer(self, &service, &beside?).await;
             }
+            let expects_continue = request.headers().contains_key(hyper::header::EXPECT);
             let request = self.rewritten(request, wants, forwarding, rewrite.as_deref())?;
             let target = request.uri().path().len() + request.uri().query().map_or(0, str::len);
             let weight = http_headers::weight(request.headers(), target);
             let mut exchange = Exchange::new(self, service, wants, weight, hops);
             exchange.since = begun.and_then(|begun| begun.since);
+            exchange.expects_continue = expects_continue;
             exchange.is_checked = is_checked;
             exchange.run(request).await
         };

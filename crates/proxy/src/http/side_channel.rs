@@ -7,13 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flocker_base::StoreId;
 use flocker_base::sync::locked;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use tokio_util::sync::CancellationToken;
 
-use crate::codec::http_headers::{self, HOPS, INSTANCE, Origin, PORT, SERVICE};
+use crate::codec::http_headers::{self, INSTANCE, Origin, PORT, SERVICE};
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
 use crate::http::response_body::ResponseBody;
@@ -78,7 +77,7 @@ impl SideChannelDialer {
             port,
             client: self.origin.client_ip(|| None),
         };
-        open(&session, &self.service, &self.route, &beside, &[]).await
+        open(&session, &self.service, &self.route, &beside).await
     }
 }
 
@@ -88,7 +87,6 @@ async fn open(
     service: &Service,
     route: &Arc<Route>,
     beside: &SideChannel,
-    hops: &[StoreId],
 ) -> io::Result<Tunnel> {
     let config = &session.shared.config;
     let connecting = async {
@@ -102,7 +100,7 @@ async fn open(
                 }
                 Ok((UpstreamIo::Backend(stream), Bytes::new()))
             }
-            Place::Remote { .. } => ask(session, service, route, beside, hops).await,
+            Place::Remote { .. } => ask(session, service, route, beside).await,
             Place::Unknown | Place::Stopped => Err(io::ErrorKind::HostUnreachable.into()),
         }
     };
@@ -133,7 +131,6 @@ async fn ask(
     service: &Service,
     route: &Arc<Route>,
     beside: &SideChannel,
-    hops: &[StoreId],
 ) -> io::Result<(UpstreamIo, Bytes)> {
     let mut request = Request::new(RequestBody::empty());
     let headers = request.headers_mut();
@@ -143,9 +140,6 @@ async fn ask(
     headers.insert(PORT, beside.port.into());
     if let Some(instance) = &beside.instance {
         headers.insert(INSTANCE, instance.clone());
-    }
-    if !hops.is_empty() {
-        headers.insert(HOPS, http_headers::hops_value(hops));
     }
     let upstream = route.pool().connect(None).await.map_err(io::Error::other)?;
     match upstream.send(request, &session.context.watch, route).await {
@@ -159,37 +153,30 @@ async fn ask(
     }
 }
 
-/// Answers a peer that asks for it. `hops`: the nodes that its request came through.
+/// Answers a peer that asks for it.
 pub(crate) async fn answer(
     session: &Session,
     service: &Service,
     beside: &SideChannel,
-    hops: &[StoreId],
 ) -> Result<Response<ResponseBody>, ErrorResponse> {
     let label = service.label();
     let places = service.gate.places();
     let routes = places.as_ref().map_or(&[][..], |places| places.routes());
     let is_it = |route: &&Arc<Route>| match route.place() {
         Place::Local { address, .. } => beside.is_at(address),
-        // This node passed the first connection on, and does so with this one.
-        Place::Remote { node } => {
-            !service.is_shared()
-                && !hops.contains(&node)
-                && hops.len() < session.shared.config.max_hops
-        }
-        Place::Unknown | Place::Stopped => false,
+        Place::Remote { .. } | Place::Unknown | Place::Stopped => false,
     };
     let Some(route) = routes.iter().find(is_it) else {
         let text = format!("the instance of service '{label}' is no longer on this node");
         return Err(ErrorResponse::unavailable(text));
     };
-    if matches!(route.place(), Place::Local { .. }) && !service.is_apart() {
+    if !service.is_apart() {
         let text = format!(
             "service '{label}' has no IP address of its own, so only one port is reachable"
         );
         return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
     }
-    let tunnel = open(session, service, route, beside, hops).await.map_err(|error| {
+    let tunnel = open(session, service, route, beside).await.map_err(|error| {
         let text = format!("cannot reach port {} of service '{label}': {error}", beside.port);
         ErrorResponse::new(StatusCode::BAD_GATEWAY, text)
     })?;

@@ -312,7 +312,7 @@ impl Connection<'_> {
         let routes = matches!(way, Way::DefaultRoute(_))
             .then(|| (Arc::clone(&self.shared), self.service.id));
         let began = Instant::now();
-        let (server, held) = loop {
+        let (mut server, held) = loop {
             // There is no word for a refusal that every protocol knows: the connection is closed.
             let Ok(mut server) = self.dial().await? else { return Ok(()) };
             let held = began.elapsed();
@@ -345,6 +345,15 @@ impl Connection<'_> {
                 http::Http::new(&server, self.service.is_side_port(self.port), routes);
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else {
+            if from_server.is_empty() && redis::is_inline_command(from_client, port) {
+                let mut session = redis::Redis::new(Arc::clone(&self.service.sessions));
+                let route = Arc::clone(&server.route);
+                tokio::select! {
+                    ready = Box::pin(self.await_server(&mut server, &mut session)) => ready?,
+                    () = route.until_lost() => return Ok(()),
+                    () = self.shutdown.cancelled() => return Ok(()),
+                }
+            }
             self.tunnel(server).await;
         }
         Ok(())

@@ -124,7 +124,7 @@ async fn an_absolute_target_counts_more_than_the_host_header() {
 }
 
 #[tokio::test]
-async fn a_stale_node_forwards_to_the_old_host_which_forwards_on() {
+async fn a_stale_node_is_redirected_by_each_former_host() {
     let mesh = Mesh::new();
     let backend = Backend::start(&mesh, Duration::ZERO).await;
     let mut nodes = Vec::new();
@@ -141,6 +141,11 @@ async fn a_stale_node_forwards_to_the_old_host_which_forwards_on() {
     assert_eq!(seen.body, "three hops");
     assert!(!seen.headers.keys().any(|name| name.as_str().starts_with("flocker-")), "{seen:?}");
     assert_eq!(seen.headers["x-forwarded-for"], "127.0.0.1");
+    let mut client = nodes[0].client().await;
+    assert_eq!(client.get("/").await.text, "request 2");
+    assert_eq!(client.post("x".repeat(3_000_000)).await.text, "request 3");
+    assert_eq!(backend.last().body.len(), 3_000_000);
+    assert_eq!([1, 2].map(|former| nodes[former].proxy.stats(SERVICE).forwarded), [0, 0]);
 }
 
 #[tokio::test]

@@ -277,7 +277,11 @@ impl Connection<'_> {
     }
 
     /// Waits until a server that is loading its data accepts commands, at most as long as a request is held.
-    async fn await_server(&self, server: &mut Backend, session: &mut dyn Resume) -> io::Result<()> {
+    pub(super) async fn await_server(
+        &self,
+        server: &mut Backend,
+        session: &mut dyn Resume,
+    ) -> io::Result<()> {
         let (began, config) = (Instant::now(), &self.shared.config);
         while !timeout(config.response_timeout, session.is_ready(server)).await??
             && began.elapsed() < config.max_hold

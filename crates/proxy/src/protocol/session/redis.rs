@@ -78,17 +78,19 @@ impl Redis {
     }
 }
 
-/// Whether a client's first bytes are a command. A part of one, or an inline command, could be of another protocol, so
-/// these count only on Redis's own port.
+/// Whether a client's first bytes are a command. A part of one counts only on Redis's own port.
 pub(super) fn is_command(bytes: &[u8], port: Option<u16>) -> bool {
-    let is_inline = || {
-        bytes.first().is_some_and(u8::is_ascii_alphabetic)
-            && bytes.contains(&b'\n')
-            && !super::http::is_request(bytes)
-            && !bytes.starts_with(b"PRI * ")
-    };
     matches!(resp::arguments(bytes, 1), Ok(Some(_)))
-        || port == Some(DEFAULT_PORT) && (bytes.starts_with(b"*") || is_inline())
+        || port == Some(DEFAULT_PORT) && bytes.starts_with(b"*")
+}
+
+/// Whether they are an inline command, which only the port tells from a line of another protocol.
+pub(super) fn is_inline_command(bytes: &[u8], port: Option<u16>) -> bool {
+    port == Some(DEFAULT_PORT)
+        && bytes.first().is_some_and(u8::is_ascii_alphabetic)
+        && bytes.contains(&b'\n')
+        && !super::http::is_request(bytes)
+        && !bytes.starts_with(b"PRI * ")
 }
 
 async fn call(server: &mut Backend, command: &[u8]) -> io::Result<bytes::Bytes> {
@@ -231,7 +233,9 @@ mod tests {
             ("PRI * HTTP/2.0\r\n", [false, false]),
             ("\x16\x03\x01\n", [false, false]),
         ] {
-            let found = [6379, 11211].map(|port| is_command(bytes.as_bytes(), Some(port)));
+            let found = [Some(6379), Some(11211)].map(|port| {
+                is_command(bytes.as_bytes(), port) || is_inline_command(bytes.as_bytes(), port)
+            });
             assert_eq!(found, expected, "{bytes:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! A request that the gate has admitted.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
 use flocker_base::BootTime;
 
@@ -63,8 +63,9 @@ impl Pass {
     pub(crate) fn redirect(&mut self, route: &Arc<Route>) {
         let former = &mut self.gate.lock().former;
         former.retain(|it| it.strong_count() > 0);
-        former.push(Arc::downgrade(route));
-        self.to = UnderWay::to(route);
+        let known = former.iter().filter_map(Weak::upgrade).find(|it| it == route);
+        former.extend(known.is_none().then(|| Arc::downgrade(route)));
+        self.to = UnderWay::to(known.as_ref().unwrap_or(route));
     }
 }
 

@@ -371,6 +371,10 @@ async fn an_inline_or_split_first_command_waits_for_a_loading_server() {
             client.0.write_all(part.as_bytes()).await.expect("write");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        if parts[1].is_empty() {
+            // As `nc -N` does.
+            client.0.shutdown().await.expect("shut down");
+        }
         assert_eq!(client.reply().await, ":100", "{parts:?}");
     }
 }

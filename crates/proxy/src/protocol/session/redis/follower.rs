@@ -214,11 +214,7 @@ impl RedisFollower {
         if self.blocked_since.is_some() {
             return Err(Step::Hold);
         }
-        // The check cannot be made among messages or queued commands, which may follow a `RESET`.
-        let needs_check = !self.is_server_checked && !self.is_queuing && !self.may_be_subscribed();
         let effect = match effect_of(bytes) {
-            // An inline command is not followed, but a loading server would refuse it too.
-            Err(_) if needs_check && !pause => return Err(Step::AwaitServer),
             Ok(Some(Effect::Unfollow)) | Err(_) => return Err(Step::Unfollow),
             Ok(None) => return Err(Step::Incomplete),
             Ok(Some(effect)) => effect,
@@ -226,7 +222,12 @@ impl RedisFollower {
         if pause && !self.in_multi && !self.is_watching {
             return Err(Step::Hold);
         }
-        if needs_check && !matches!(effect, Effect::Setup(_)) {
+        // The check cannot be made among messages or queued commands, which may follow a `RESET`.
+        if !self.is_server_checked
+            && !matches!(effect, Effect::Setup(_))
+            && !self.is_queuing
+            && !self.may_be_subscribed()
+        {
             return Err(Step::AwaitServer);
         }
         match &effect {
