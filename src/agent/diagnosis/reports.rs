@@ -173,7 +173,9 @@ fn failing(cx: &Context) -> (BTreeMap<ServiceId, String>, BTreeSet<ServiceId>) {
             let is_down = !serving.contains(&service) && (is_recent || cx.stateless.wants(service));
             (is_down, count.serving < spec.instances && count.others > 0)
         };
-        if is_outdated && is_recent {
+        if is_down && !cx.events.has_unresolved_failure(service) {
+            None
+        } else if is_outdated && is_recent {
             Some(Trouble::Update)
         } else {
             is_down.then_some(Trouble::Down)

@@ -184,7 +184,12 @@ fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command: Co
         Command::PassUpdate | Command::FailUpdate(_) if !is_current(cx, service, instance) => {}
         Command::PassUpdate => updates::pass(cx, service),
         Command::FailUpdate(why) => cx.update_failures.exited(&cx.map_view(), service, &why),
-        Command::Publish(condition) => publish(cx, instance, condition),
+        Command::Publish(condition) => {
+            if condition.is_healthy() {
+                cx.events.resolve_failures(service.id);
+            }
+            publish(cx, instance, condition);
+        }
     }
 }
 

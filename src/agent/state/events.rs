@@ -171,6 +171,15 @@ impl EventLog {
         locked(&self.failures).has_fault(service)
     }
 
+    /// Notes that a service's failures so far do not explain a later start or outage. They stay in its history.
+    pub(crate) fn resolve_failures(&self, service: ServiceId) {
+        locked(&self.failures).resolve(service);
+    }
+
+    pub(crate) fn has_unresolved_failure(&self, service: ServiceId) -> bool {
+        locked(&self.failures).is_unresolved(service)
+    }
+
     fn add_failure(
         &self,
         at: WallTime,

@@ -49,12 +49,13 @@ fn hold(alert: &Alert) -> Duration {
     }
 }
 
-/// When a problem was seen. Short gaps, as in a crash loop, do not count.
+/// When a problem was seen. After a short gap, as in a crash loop, it is the same problem.
 #[derive(Debug)]
 struct Seen {
     first: BootTime,
     last: BootTime,
-    unexpected_since: BootTime,
+    /// How long it has been present since planned work last explained it, without the gaps.
+    unexpected_for: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +69,7 @@ pub(super) struct Tracker {
     outages: BTreeMap<ProblemId, BootTime>,
     /// Until when this node says nothing of what it cannot reach.
     in_doubt_until: BootTime,
+    last_step: BootTime,
 }
 
 impl Tracker {
@@ -92,6 +94,7 @@ impl Tracker {
         }
         self.outages.retain(|_, last| now.saturating_since(*last) < FLAPPING_WITHIN);
         let mut due = self.begun(now, diagnosis, told);
+        self.last_step = now;
         due.extend(self.ended(now, diagnosis, told));
         let mut ids = BTreeSet::new();
         due.retain(|message| ids.insert(message.alert.id()));
@@ -118,11 +121,12 @@ impl Tracker {
         let mut due = Vec::new();
         for problem in certain {
             let id = &problem.cause.id;
-            let new = Seen { first: now, last: now, unexpected_since: now };
+            let new = Seen { first: now, last: now, unexpected_for: Duration::ZERO };
             let seen = self.seen.entry(id.clone()).or_insert(new);
+            seen.unexpected_for += now.saturating_since(seen.last.max(self.last_step));
             seen.last = now;
             if diagnosis.planned.contains(id) || is_catching_up(told, &problem.cause) {
-                seen.unexpected_since = now;
+                seen.unexpected_for = Duration::ZERO;
             }
             if is_told(told, &problem.cause) {
                 self.outages.extend(is_outage(id).then(|| (id.clone(), now)));
@@ -130,9 +134,7 @@ impl Tracker {
             }
             self.untold.insert(id.clone());
             let wait = if id.kind == Kind::NoPrimary { ELECTION_DELAY } else { delay(id) };
-            if now.saturating_since(seen.unexpected_since) >= wait
-                || now.saturating_since(seen.first) >= EXPECTED_DELAY
-            {
+            if seen.unexpected_for >= wait || now.saturating_since(seen.first) >= EXPECTED_DELAY {
                 let unconfirmed = told.iter().find(|alert| alert.covers(&problem.cause));
                 let mut message = Message::firing(problem, unconfirmed);
                 message.alert.is_flapping |= self.outages.contains_key(id);

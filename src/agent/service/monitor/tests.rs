@@ -138,3 +138,37 @@ async fn a_restart_replaces_a_worker_once_on_its_node() {
     }
     assert_eq!(node.cx.events.failures_of(node.service("beat").id), []);
 }
+
+#[tokio::test]
+async fn a_failure_does_not_explain_what_happens_after_the_service_was_healthy() {
+    let cluster = TestCluster::start(1).await;
+    cluster.deploy(DATABASE).await;
+    let (node, instance) = cluster.running("db").await;
+    cluster.until_state("db", ServiceState::Running).await;
+    let (cx, service) = (&node.cx, node.service("db"));
+    let healthy = cx.readiness.condition(service.id, instance.epoch);
+    super::execute(cx, &service, &instance, super::Command::ReportSlow);
+    assert!(cx.events.has_unresolved_failure(service.id));
+    super::execute(cx, &service, &instance, super::Command::Publish(healthy));
+    assert!(!cx.events.has_unresolved_failure(service.id));
+    assert_eq!(cx.events.failures_of(service.id).len(), 1);
+}
+
+#[tokio::test]
+async fn what_delayed_an_earlier_start_is_not_reported_for_a_new_instance() {
+    let cluster = TestCluster::with_containers(1).await;
+    let web = "image: web, command: [never-ready], ports: ['81:1'], deploy: {replicas: 1}";
+    cluster.up(&format!("services: {{web: {{{web}}}}}")).await;
+    let (node, _) = cluster.running("web").await;
+    let cx = &node.cx;
+    cx.events.failed(cx.clock.wall(), &cx.name, &node.service("web"), "a node was unreachable");
+    let is_reported = async || {
+        let attention = node.api.status().await.unwrap().attention;
+        attention.iter().any(|problem| problem.text.contains("was unreachable"))
+    };
+    eventually("it is reported", async || is_reported().await.then_some(())).await;
+    cluster
+        .up(&format!("services: {{web: {{{}}}}}", web.replace("replicas: 1", "replicas: 2")))
+        .await;
+    eventually("it is not reported", async || (!is_reported().await).then_some(())).await;
+}

@@ -441,6 +441,10 @@ impl Controller {
         if !self.can_start(spec) {
             return None;
         }
+        if !self.failed.contains_key(&spec.id) {
+            // This is no retry, and whatever has delayed it is over.
+            cx.events.resolve_failures(spec.id);
+        }
         let id = {
             let mut state = locked(&cx.stateless.state);
             let mut ids = (0..u16::MAX).map(|place| state::stateless::id_of(cx.me, spec.id, place));

@@ -22,6 +22,8 @@ pub(super) struct Record {
     recent: VecDeque<ServiceFailure>,
     /// Whether any was more than a slow start.
     pub(super) has_fault: bool,
+    /// Whether the newest no longer explains why the service is down.
+    is_resolved: bool,
 }
 
 impl Failures {
@@ -41,6 +43,7 @@ impl Failures {
             }
         }
         let record = self.0.entry(service).or_default();
+        record.is_resolved = false;
         let all = &mut record.recent;
         let text: String = text.chars().take(MAX_CHARACTERS).collect();
         match all.back_mut().filter(|last| last.text == text) {
@@ -55,6 +58,16 @@ impl Failures {
 
     pub(super) fn has_fault(&self, service: ServiceId) -> bool {
         self.0.get(&service).is_some_and(|record| record.has_fault)
+    }
+
+    pub(super) fn resolve(&mut self, service: ServiceId) {
+        if let Some(record) = self.0.get_mut(&service) {
+            record.is_resolved = true;
+        }
+    }
+
+    pub(super) fn is_unresolved(&self, service: ServiceId) -> bool {
+        self.0.get(&service).is_some_and(|record| !record.is_resolved)
     }
 
     /// The newest text of each service.

@@ -104,6 +104,8 @@ fn backups(volumes: &[&str]) -> Vec<Finding> {
 fn a_problem_is_told_once_when_it_begins_and_once_when_it_ends() {
     for (timeline, expected) in [
         ("xx...xx...", &[][..]),
+        // A service that moves away and back.
+        ("x.x...", &[]),
         ("xxxxxx......", &[Firing, Resolved]),
         ("x.x.x.x..x..x", &[Firing]),
         ("xxx|xxxx|....|....", &[Firing, Resolved]),
