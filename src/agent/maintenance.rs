@@ -25,7 +25,7 @@ mod disk_health;
 pub(crate) mod dns;
 mod event_history;
 #[cfg(target_env = "gnu")]
-mod heap;
+pub(super) mod heap;
 pub(crate) mod local_data;
 pub(crate) mod node_removal;
 pub(crate) mod pairs;

@@ -62,6 +62,7 @@ pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
             marker.record(&options.state_dir, options.join.as_deref());
         }
     };
+    crate::agent::configure_heap();
     let runtime = runtime()?;
     let running =
         crate::agent::run_node(&options, api, crate::agent::Platform::default(), on_ready);

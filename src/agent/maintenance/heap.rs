@@ -14,20 +14,25 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 const MMAP_THRESHOLD: i32 = (4 << 20) + 4096;
 
 pub(super) async fn run(stop: CancellationToken) -> Result<()> {
-    fix_thresholds();
     while stop.run_until_cancelled(tokio::time::sleep(TRIM_INTERVAL)).await.is_some() {
         spawn_blocking(trim).await?;
     }
     Ok(())
 }
 
-/// Otherwise glibc raises both with the largest block that was ever freed.
-fn fix_thresholds() {
-    for (option, bytes) in
-        [(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD), (libc::M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD)]
-    {
-        // SAFETY: it takes no pointer, and either limit may change at any time.
-        unsafe { libc::mallopt(option, bytes) };
+/// Call this before the runtime starts its threads.
+pub(crate) fn configure() {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    for (option, value) in [
+        // Otherwise glibc raises both with the largest block that was ever freed.
+        (libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD),
+        (libc::M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD),
+        // A trim leaves up to that threshold at the top of each arena but the first, and the
+        // default is eight arenas for each core.
+        (libc::M_ARENA_MAX, i32::try_from(cores).unwrap_or(i32::MAX)),
+    ] {
+        // SAFETY: it takes no pointer, and each limit may change at any time.
+        unsafe { libc::mallopt(option, value) };
     }
 }
 

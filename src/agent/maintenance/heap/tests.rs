@@ -18,7 +18,7 @@ fn middle(block: &[u8]) -> usize {
 
 #[test]
 fn a_large_buffer_is_returned_each_time_it_is_freed() {
-    fix_thresholds();
+    configure();
     for _ in 0..3 {
         let buffer = black_box(vec![1; 16 << 20]);
         let address = middle(&buffer);
@@ -36,4 +36,23 @@ fn a_trim_returns_the_gaps_between_blocks() {
     assert!(is_resident(address));
     trim();
     assert!(!is_resident(address));
+}
+
+/// glibc aligns each arena but the first to 64 MiB.
+#[test]
+fn many_threads_share_as_many_arenas_as_there_are_cores() {
+    configure();
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let all_running = std::sync::Barrier::new(8 * cores);
+    let allocate = || {
+        let block = black_box(vec![1; 4096]);
+        all_running.wait();
+        middle(&block) >> 26
+    };
+    let regions: std::collections::BTreeSet<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..8 * cores).map(|_| scope.spawn(allocate)).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+    // The first arena may span two regions, and the test's own thread has one already.
+    assert!(regions.len() <= cores + 2, "{regions:x?}");
 }
