@@ -73,6 +73,9 @@ class Verdicts(TestCase):
         self.assertEqual(verdicts.growth({"warm": [*range(10), *[10] * 20], "spike": [*[10] * 29, 99]}, 2), [])
         self.assertIsNone(verdicts.growth({"short": [1, 1, 1]}, 2))
 
+    def test_a_restarted_agent_does_not_hide_the_leak_of_another(self) -> None:
+        self.assertEqual(verdicts.growth({"restarted": [18, 30, 46], "leak": range(30, 60)}, 2), ["leak: from 44.5 to 54.5"])
+
     def test_a_restore_gives_the_same_keys(self) -> None:
         self.assertEqual(verdicts.differences(["a", "b"], ["b", "c"]), ["a is missing", "c is new"])
         self.assertIsNone(verdicts.differences([], []))

@@ -109,8 +109,11 @@ def usage() -> dict[str, dict[str, int]]:
         require(all(found.values()), f"`{script}` measures nothing: {found}")
         return found
 
+    # A restarted agent fills its caches again, so each process has a series of its own.
+    processes = each("cat /run/agent.pid")
+    memory = each("awk '/^(RssAnon|VmSwap):/ { sum += $2 } END { print int(sum / 1024) }' status")
     return {
-        "memory in MiB": each("awk '/^(RssAnon|VmSwap):/ { sum += $2 } END { print int(sum / 1024) }' status"),
+        "memory in MiB": {f"process {processes[host]} on {host}": size for host, size in memory.items()},
         "open files": each("ls fd | wc -l"),
         "mounts": {"all hosts": sum(each("wc -l <mountinfo").values())},
         "images": {"all hosts": sum(each("docker images --all --quiet | sort -u | wc -l").values())},

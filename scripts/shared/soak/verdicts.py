@@ -137,10 +137,11 @@ def wrong_runs(history: History, began: float, ended: float) -> Verdict:
 
 def growth(series: Mapping[str, Sequence[int]], noise: int) -> Verdict:
     """Compares the last third with the second. Caches and the history of revisions fill in the first."""
-    if min(map(len, series.values()), default=0) < MIN_SAMPLES:
+    judged = {place: samples for place, samples in series.items() if len(samples) >= MIN_SAMPLES}
+    if not judged:
         return None
     grown = []
-    for place, samples in series.items():
+    for place, samples in judged.items():
         third = len(samples) // 3
         middle, last = median(samples[third:-third]), median(samples[-third:])
         if last > 1.1 * middle + noise:
