@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use flocker::api::Status;
 use flocker::api::client::Client;
 use flocker_base::{BootTime, Clock, SystemClock};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
 use crate::harness::log::Log;
@@ -304,6 +304,20 @@ impl Node {
     pub fn pause(&mut self) -> Result<()> {
         self.signal(Signal::STOP)?;
         self.paused = true;
+        Ok(())
+    }
+
+    /// Follows [`Self::pause`]: a thread first finishes its system call, which may be a write.
+    ///
+    /// # Errors
+    /// If the agent does not run.
+    pub async fn wait_until_paused(&self) -> Result<()> {
+        let pid = self.process.as_ref().and_then(Child::id).context("the agent does not run")?;
+        let pid = Pid::from_raw(pid.try_into()?).context("the agent has no process id")?;
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        while waitid(WaitId::Pid(pid), options | WaitIdOptions::NOHANG)?.is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         Ok(())
     }
 

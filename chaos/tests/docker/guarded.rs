@@ -24,7 +24,7 @@ const MANIFEST: &str = "
 services:
   beat:
     image: busybox:debian
-    command: [sh, -c, 'httpd -p 80 -h /data; while :; do cat /proc/uptime >> /dev/shm/beats; usleep 10000; done']
+    command: [sh, -c, 'cat /proc/uptime >> /dev/shm/beats; httpd -p 80 -h /data; while :; do cat /proc/uptime >> /dev/shm/beats; usleep 10000; done']
     expose: [80]
     volumes: ['beat:/data']
 volumes:

@@ -161,7 +161,14 @@ impl Project {
         let wanted = [self.qualified(service), service.replace('_', "-")];
         let name = names.lines().find(|name| wanted.iter().any(|it| it == name));
         let name = name.with_context(|| format!("{service} is not among {names:?}"))?;
-        let found = self.status().await?.services.into_iter().find(|it| it.name.as_str() == name);
+        // The state is unknown while its node's report is late.
+        let known = || async {
+            let services = self.status().await?.services;
+            let found = services.into_iter().find(|it| it.name.as_str() == name);
+            ensure!(found.as_ref().is_none_or(|it| it.state != ServiceState::Unknown), "{found:?}");
+            Ok(found)
+        };
+        let found = eventually(&format!("the state of {name} is known"), known).await?;
         found.with_context(|| format!("the status lacks {name}"))
     }
 

@@ -53,6 +53,9 @@ async fn all(fleet: &mut Fleet) -> Result<()> {
     let victim = first.and_then(|it| it.node.clone()).context("the first is nowhere")?;
     let victim = fleet.mesh.number_of(victim.as_str())?;
     let through = (victim + 1) % HOSTS.len();
+    // `acked` refers to the newest snapshot, which may be older than the write.
+    let volume = first.and_then(|it| it.volume.as_ref()).context("the first has no volume")?;
+    fleet.mesh.nodes()[victim].run(&["snapshot", "create", volume.as_str()]).await?;
     let copied = |s: &Status| {
         let copies = s.volumes.iter().flat_map(|volume| &volume.replicas);
         copies.clone().count() == 2 * HOSTS.len() && copies.into_iter().all(|it| it.acked)

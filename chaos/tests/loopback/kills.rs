@@ -212,8 +212,28 @@ impl Run {
         }
     }
 
+    /// Agents still write to the map after a failover, and gossip takes time to spread that.
+    async fn pause_when_converged(mesh: &mut Mesh) -> Result<()> {
+        let deadline = SystemClock.boot() + BACK;
+        loop {
+            (0..NODES.len()).try_for_each(|node| mesh.node_mut(node)?.pause())?;
+            let mut roots = Vec::new();
+            for node in mesh.nodes() {
+                node.wait_until_paused().await?;
+                roots.push(Remains::read(&node.state_dir(), mesh.folder())?.root());
+            }
+            if roots.iter().all(|root| *root == roots[0]) {
+                return Ok(());
+            }
+            ensure!(SystemClock.boot() < deadline, "the maps do not converge: {roots:?}");
+            (0..NODES.len()).try_for_each(|node| mesh.node_mut(node)?.resume())?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     /// All agents die in one instant: their maps are equal to the byte, and the mesh comes back.
     async fn all_at_once(&mut self, mesh: &mut Mesh, intact: &mut Intact) -> Result<()> {
+        Self::pause_when_converged(mesh).await?;
         for node in 0..NODES.len() {
             mesh.node_mut(node)?.kill().await?;
             self.kills += 1;

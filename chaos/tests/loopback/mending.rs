@@ -60,6 +60,7 @@ async fn removed(mesh: &mut Mesh) -> Result<()> {
     let copies = mesh.nodes()[emptied].state_dir().join("volumes").join("volumes");
     // Paused, so that it writes no snapshot into the directory while that is removed.
     mesh.node_mut(emptied)?.pause()?;
+    mesh.nodes()[emptied].wait_until_paused().await?;
     std::fs::remove_dir_all(&copies)?;
     std::fs::create_dir(&copies)?;
     mesh.node_mut(emptied)?.resume()?;
@@ -109,8 +110,8 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
     let voted_after = since(began);
     ensure!(holds(&status, &gone), "its copy goes no sooner than its vote: {:?}", status.volumes);
     let placed = |s: &Status| !holds(s, &gone) && holds(s, &other) && whole(s);
-    let status = mesh.until(at, PATIENCE, "its copy is another's", placed).await?;
-    ensure!(status.volumes[0].can_fail_over, "{:?}", status.volumes[0].why_not);
+    let protected = |s: &Status| placed(s) && s.volumes[0].can_fail_over;
+    mesh.until(at, PATIENCE, "its replica is replaced, and it can fail over", protected).await?;
     let placed_after = since(began);
 
     // It comes back with a copy that nobody wants.
@@ -119,12 +120,14 @@ async fn all(mesh: &mut Mesh) -> Result<()> {
     mesh.node_mut(lost)?.start(None)?;
     mesh.node_mut(lost)?.wait_until_up().await?;
     let back = SystemClock.boot();
-    while copies_in(&folder)? > 0 {
-        ensure!(since(back) < flocker_chaos::millis(PATIENCE), "the old copy stays");
+    loop {
+        let events = mesh.nodes()[lost].client().events(&EventQuery::default()).await?.events;
+        if copies_in(&folder)? == 0 && events.iter().any(|e| e.kind == "copy.discarded") {
+            break;
+        }
+        ensure!(since(back) < flocker_chaos::millis(PATIENCE), "the old copy stays: {events:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let events = mesh.nodes()[lost].client().events(&EventQuery::default()).await?.events;
-    ensure!(events.iter().any(|e| e.kind == "copy.discarded"), "{events:?}");
 
     // The new copy and the new vote count: the master dies.
     mesh.node_mut(at)?.kill().await?;

@@ -27,11 +27,14 @@ async fn a_move_that_fails_leaves_the_service_where_it_was() {
 }
 
 async fn all(mesh: &mut Mesh) -> Result<()> {
-    // It writes a file and ends on a node for whose address there is a file.
+    // On a forbidden node, it writes a file and exits. It writes only once: the rollback may kill a
+    // later attempt between truncating the file and writing it.
     let (folder, binary) = (mesh.folder().display(), mesh.binary().display());
     let program = mesh.folder().join("choosy");
     let script = format!(
-        "[ -e {folder}/not-on-$HOST ] || exec {binary} tally\necho $HOST >$FLOCKER_VOLUME/tried\nexit 3\n"
+        "[ -e {folder}/not-on-$HOST ] || exec {binary} tally
+         [ -s $FLOCKER_VOLUME/tried ] || echo $HOST >$FLOCKER_VOLUME/tried
+         exit 3"
     );
     File::create_new(&program)?.write_all(script.as_bytes())?;
     mesh.deploy_text(0, &manifest(&program.display().to_string())).await?;
