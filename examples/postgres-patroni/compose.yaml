@@ -26,7 +26,10 @@ x-postgres: &postgres
     start_period: 10m
   x-flocker:
     member-of: postgres
-    primary: {name: db, test: 'wget -qO- 127.0.0.1:8008/primary'}
+    # Patroni answers /primary as soon as it has the leader key, before PostgreSQL accepts writes.
+    primary:
+      name: db
+      test: wget -qO- 127.0.0.1:8008/primary && psql -Atc 'SELECT pg_is_in_recovery()' | grep -qx f
 
 x-etcd: &etcd
   image: ${ETCD_IMAGE:-etcd}
