@@ -102,7 +102,7 @@ def fault(kind: str, host: int) -> Iterator[None]:
 
 
 def usage() -> dict[str, dict[str, int]]:
-    """Mounts and images follow the services from host to host, so only their sums are steady."""
+    """Open files, mounts and images follow the services from host to host, so only their sums are steady."""
 
     def each(script: str) -> dict[str, int]:
         found = {f"host-{host}": int(on(host, f'cd "/proc/$(cat /run/agent.pid)"; {script}')) for host in HOSTS}
@@ -114,7 +114,7 @@ def usage() -> dict[str, dict[str, int]]:
     memory = each("awk '/^(RssAnon|VmSwap):/ { sum += $2 } END { print int(sum / 1024) }' status")
     return {
         "memory in MiB": {f"process {processes[host]} on {host}": size for host, size in memory.items()},
-        "open files": each("ls fd | wc -l"),
+        "open files": {"all hosts": sum(each("ls fd | wc -l").values())},
         "mounts": {"all hosts": sum(each("wc -l <mountinfo").values())},
         "images": {"all hosts": sum(each("docker images --all --quiet | sort -u | wc -l").values())},
     }

@@ -21,7 +21,7 @@ LASTING_PROBLEM = "unreplicated-writes"
 BACKUP_PROBLEM = "backup-inconsistent"
 MIN_SAMPLES = 24
 # Growth by a tenth plus this much is noise.
-NOISE = {"memory in MiB": 8, "open files": 16, "mounts": 4, "images": 2}
+NOISE = {"memory in MiB": 8, "open files": 0, "mounts": 4, "images": 2}
 
 Durability = Literal["synchronous", "replicated", "queued"]
 Verdict = list[str] | None
