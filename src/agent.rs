@@ -97,6 +97,7 @@ use api::listener::Listener;
 use api::tokens::TokenContext;
 use config::{ApiListener, UpOptions};
 use context::Context;
+#[cfg(target_env = "gnu")]
 pub(crate) use maintenance::heap::configure as configure_heap;
 pub(crate) use maintenance::pool::PoolFailed;
 use migration::evacuate;

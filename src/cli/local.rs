@@ -62,6 +62,7 @@ pub(super) fn up(context: &Context, args: args::Up) -> Result<(), Ended> {
             marker.record(&options.state_dir, options.join.as_deref());
         }
     };
+    #[cfg(target_env = "gnu")]
     crate::agent::configure_heap();
     let runtime = runtime()?;
     let running =
