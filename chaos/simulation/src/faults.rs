@@ -44,6 +44,15 @@ pub(crate) const POWER_LOSS: Fault = fault("power loss", |machine| {
     keep_down(machine)
 });
 pub(crate) const ISOLATION: Fault = fault("isolation", |machine| cut(&[machine], &machines(), 1.0));
+const AGENT_PAUSE: Fault = fault("agent pause", |machine| {
+    let agent = machine.state().agent.clone();
+    agent.iter().for_each(|agent| agent.process.set_paused(true));
+    Box::new(move || agent.iter().for_each(|agent| agent.process.set_paused(false)))
+});
+pub(crate) const SLOW_DOCKER: Fault = fault("slow Docker", |machine| {
+    machine.state().docker_delay = seconds(0.5..12.0);
+    Box::new(|| machine.state().docker_delay = Duration::ZERO)
+});
 
 pub(crate) const ALL: [Fault; 16] = [
     POWER_LOSS,
@@ -60,11 +69,7 @@ pub(crate) const ALL: [Fault; 16] = [
             keep_down(machine)
         },
     },
-    fault("agent pause", |machine| {
-        let agent = machine.state().agent.clone();
-        agent.iter().for_each(|agent| agent.process.set_paused(true));
-        Box::new(move || agent.iter().for_each(|agent| agent.process.set_paused(false)))
-    }),
+    AGENT_PAUSE,
     fault("partition", |machine| cut(&[machine, partner(machine)], &machines(), 1.0)),
     fault("broken link", |machine| cut(&[machine], &[partner(machine)], 1.0)),
     fault("one-way link", |machine| {
@@ -87,10 +92,7 @@ pub(crate) const ALL: [Fault; 16] = [
         machine.host.set_slow_disk(true);
         Box::new(|| machine.host.set_slow_disk(false))
     }),
-    fault("slow Docker", |machine| {
-        machine.state().docker_delay = seconds(0.5..12.0);
-        Box::new(|| machine.state().docker_delay = Duration::ZERO)
-    }),
+    SLOW_DOCKER,
     fault("registry outage", |machine| {
         machine.state().is_registry_down = true;
         Box::new(|| machine.state().is_registry_down = false)
@@ -204,4 +206,12 @@ pub(crate) async fn run(enabled: &[Fault], until: Duration) {
             pick(enabled).during(machine, sleep(seconds(1.5..25.0))).await;
         }
     }
+}
+
+/// Pauses an agent while it waits for Docker, so that its requests have long timed out when it resumes.
+pub(crate) async fn pause_during_docker_requests(machine: &'static Machine) {
+    SLOW_DOCKER.during(machine, sleep(seconds(8.0..12.0))).await;
+    AGENT_PAUSE.during(machine, sleep(seconds(30.0..45.0))).await;
+    // What the agent concludes has to reach the others' status before that is judged.
+    sleep(Duration::from_secs(8)).await;
 }

@@ -13,7 +13,7 @@ mod repair;
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{Check, data, dns, floating, members, together};
 use crate::cluster::{self, within};
-use crate::faults::{self, ISOLATION, POWER_LOSS};
+use crate::faults::{self, ISOLATION, POWER_LOSS, SLOW_DOCKER};
 use crate::history::history;
 use crate::operations::{self, Command};
 use crate::projects::{Release, SHOP, VARIANT};
@@ -114,6 +114,9 @@ async fn disturb(plan: &Plan) {
         join_all((0..plan.fault_lanes).map(|_| faults::run(&plan.faults, until))),
         outage,
     );
+    if plan.faults.iter().any(|fault| fault.name == SLOW_DOCKER.name) {
+        faults::pause_during_docker_requests(pick(cluster::machines())).await;
+    }
 }
 
 async fn recover(plan: &Plan, began: Duration) -> Result<(), String> {

@@ -36,6 +36,8 @@ const SPARE_KNOWN_FOR: Duration = Duration::from_secs(12);
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// Within those bounds, the wait is this many times as long as the attempt took.
 const RETRY_RATIO: u32 = 4;
+/// An image keeps its state through this many consecutive errors of Docker.
+const DOCKER_RETRIES: u32 = 3;
 /// A start fails if its image does not arrive in this time.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often a start checks for its image.
@@ -196,6 +198,23 @@ async fn publish(cx: &Context) {
     }
 }
 
+/// A transient error of Docker must not bar a failover or fail an update. A request also times out while this
+/// process is paused.
+async fn have_with_retries(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    image: &str,
+) -> Result<(), ImageError> {
+    let mut retries = 0;
+    loop {
+        match Box::pin(have(cx, volume, image)).await {
+            Err(ImageError::Docker(_)) if retries < DOCKER_RETRIES => retries += 1,
+            result => return result,
+        }
+        tokio::time::sleep(KNOWN_FOR).await;
+    }
+}
+
 /// Makes sure that one image is here. Returns the wait until its next check.
 async fn look(
     cx: Arc<Context>,
@@ -204,12 +223,12 @@ async fn look(
     known_for: Duration,
 ) -> (String, Duration) {
     let began = cx.now();
-    let had = Box::pin(have(&cx, volume, &image)).await;
+    let had = have_with_retries(&cx, volume, &image).await;
     let state = match &had {
         Ok(()) => ImageState::Held,
         Err(ImageError::Busy(_)) => ImageState::Fetching,
         Err(ImageError::Foreign(_)) => ImageState::Foreign,
-        Err(ImageError::Unavailable(_)) => ImageState::Failed,
+        Err(ImageError::Unavailable(_) | ImageError::Docker(_)) => ImageState::Failed,
     };
     let is_queued = state == ImageState::Fetching;
     let is_news = cx.images.note(&image, state);
@@ -217,9 +236,10 @@ async fn look(
         // Outdated instances have been waiting for it.
         cx.wake.for_all();
     }
-    let pause = match had.map_err(|error| error.to_string()) {
+    let pause = match had {
         Ok(()) => known_for,
-        Err(why) => {
+        Err(error) => {
+            let why = error.to_string();
             if is_news && !is_queued {
                 tracing::warn!("a service could not be started here: {why}");
             }
@@ -229,7 +249,7 @@ async fn look(
                     cx.update_failures.did_not_start(&cx.map_view(), &service, &why);
                 }
             }
-            if is_queued { LOOK_EVERY } else { pause_after(cx.now() - began) }
+            pause_after(&error, cx.now() - began)
         }
     };
     (image, pause)
@@ -248,10 +268,16 @@ fn waiting_for(cx: &Context, image: &str) -> Vec<ServiceSpec> {
     here.cloned().collect()
 }
 
-/// The wait after a try in vain that took so long.
-fn pause_after(took: Duration) -> Duration {
+/// The backoff after a failed attempt. It grows with the attempt's duration if that may have been a transfer.
+fn pause_after(error: &ImageError, took: Duration) -> Duration {
     let [shortest, longest] = RETRY;
-    took.saturating_mul(RETRY_RATIO).clamp(shortest, longest)
+    match error {
+        ImageError::Busy(_) => LOOK_EVERY,
+        ImageError::Docker(_) => KNOWN_FOR,
+        ImageError::Foreign(_) | ImageError::Unavailable(_) => {
+            took.saturating_mul(RETRY_RATIO).clamp(shortest, longest)
+        }
+    }
 }
 
 /// The definitions that run or may have to: those in the map, and those that an update is replacing.

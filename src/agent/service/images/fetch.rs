@@ -33,11 +33,14 @@ pub(crate) enum ImageError {
     Foreign(String),
     #[error("{0}")]
     Unavailable(String),
+    /// This node's Docker failed or timed out. The image may be here.
+    #[error("{0}")]
+    Docker(String),
 }
 
 impl From<String> for ImageError {
     fn from(why: String) -> Self {
-        Self::Unavailable(why)
+        Self::Docker(why)
     }
 }
 
@@ -67,7 +70,7 @@ impl Asked {
         if NO_PLATFORM.iter().any(|marker| why.contains(marker)) {
             return ImageError::Foreign(text);
         }
-        text.into()
+        ImageError::Unavailable(text)
     }
 }
 
@@ -90,10 +93,9 @@ pub(crate) async fn have(
             .map_err(|why| asked.error(cx, image, &why))?;
     }
     let Some(found) = cx.images.local.architecture_of(image).await? else {
-        return Err(format!(
+        return Err(ImageError::Unavailable(format!(
             "image '{image}' is incomplete on this node: remove it with docker rmi"
-        )
-        .into());
+        )));
     };
     check_architecture(image, &found, &cx.images.architecture().await?, &options)?;
     locked(&cx.images.failed_pulls).remove(image);
@@ -175,12 +177,11 @@ pub(super) async fn have_pinned(
                 if pin.digest.is_none()
                     && local.identify(source).await?.is_none_or(|found| found.id != pin.id)
                 {
-                    return Err(format!(
+                    return Err(ImageError::Unavailable(format!(
                         "no node has image '{tag}' as deployed ({}), and its registry has a \
                          different one: deploy again to use that",
                         pin.short_id()
-                    )
-                    .into());
+                    )));
                 }
             }
             local.tag(source, &name).await?;

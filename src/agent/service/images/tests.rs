@@ -19,9 +19,28 @@ fn file(image: &str) -> String {
 }
 
 #[test]
-fn what_was_dear_in_vain_is_tried_the_more_seldom() {
-    let seconds = |took| pause_after(Duration::from_secs(took)).as_secs();
-    assert_eq!([0, 3, 60, 1800].map(seconds), [15, 15, 240, 600]);
+fn the_backoff_grows_with_a_failed_transfer_but_not_with_a_docker_timeout() {
+    let seconds = |error| {
+        [0, 3, 60, 1800].map(|took| pause_after(&error, Duration::from_secs(took)).as_secs())
+    };
+    assert_eq!(seconds(ImageError::Unavailable(String::new())), [15, 15, 240, 600]);
+    assert_eq!(seconds(ImageError::Docker(String::new())), [4; 4]);
+}
+
+#[tokio::test]
+async fn only_a_persistent_docker_error_marks_an_image_as_missing() {
+    let mut cluster = TestCluster::with_containers(1).await;
+    // One inspection makes up to two requests.
+    for (errors, is_missing) in [(6, false), (u32::MAX, true)] {
+        let requests = AtomicU32::new(0);
+        cluster.override_docker(0, move |request| {
+            (request.contains("/images/app") && requests.fetch_add(1, Ordering::SeqCst) < errors)
+                .then_some((500, r#"{"message":"internal error"}"#))
+        });
+        let cx = &cluster.nodes[0].cx;
+        let (image, pause) = look(Arc::clone(cx), None, "app".to_owned(), KNOWN_FOR).await;
+        assert_eq!((cx.images.missing(&image).is_some(), pause), (is_missing, KNOWN_FOR));
+    }
 }
 
 #[test]
