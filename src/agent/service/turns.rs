@@ -50,7 +50,10 @@ fn instance(cx: &Context, service: ServiceId) -> Option<Instance> {
 
 fn wants_restart(cx: &Context, service: &ServiceSpec) -> bool {
     let service = lifecycle::effective(&cx.map_view(), service);
-    !cx.is_current(&service) && cx.is_active(&service) && cx.images.suffice_for(&service)
+    !cx.is_current(&service)
+        && cx.is_active(&service)
+        && cx.docker.can_run(&service)
+        && cx.images.suffice_for(&service)
 }
 
 /// Whether a local member has yet to restart for its pending update.

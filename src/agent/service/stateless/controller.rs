@@ -413,7 +413,8 @@ impl Controller {
     }
 
     fn can_start(&self, spec: &ServiceSpec) -> bool {
-        self.cx.images.suffice_for(spec)
+        self.cx.docker.can_run(spec)
+            && self.cx.images.suffice_for(spec)
             && !(is_singleton(&self.cx.map_view(), spec) && self.may_run_elsewhere(spec))
     }
 

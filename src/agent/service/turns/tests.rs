@@ -40,6 +40,21 @@ async fn a_failed_update_reaches_one_member_and_is_rolled_back_on_all() {
 }
 
 #[tokio::test]
+async fn a_member_without_docker_keeps_running_and_does_not_take_the_turn() {
+    let mut cluster = deployed().await;
+    let before = starts(&cluster).await;
+    cluster.override_docker(0, |_| Some((500, "{}")));
+    let cx = &cluster.nodes[0].cx;
+    eventually("Docker is lost", async || cx.docker.lost().then_some(())).await;
+    let member = cx.engine.instances().await.remove(0);
+    cx.readiness.restart(member.service);
+    cx.wake.for_volume(member.volume);
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert_eq!(starts(&cluster).await, before);
+    assert!(!cx.turns.is_claimed(member.service));
+}
+
+#[tokio::test]
 async fn members_that_ask_at_once_get_the_turn_one_after_another() {
     let (cluster, turn) = (deployed().await, tokio::sync::Mutex::new(()));
     let go = async |name| {

@@ -9,6 +9,7 @@ use flocker_gossip::model::ServiceSpec;
 use super::Controller;
 use crate::agent::context::Context;
 use crate::agent::context::error::StepError;
+use crate::agent::context::replicas::has_failover_candidate;
 use crate::agent::service::gate;
 use crate::agent::state::crashes::Crash;
 use crate::agent::state::gate::{Intent, Permit, Unconditional};
@@ -41,6 +42,17 @@ fn network_since(cx: &Context, service: &ServiceSpec) -> Option<BootTime> {
     cx.instances_of(service.volume_id()?).iter().find(|it| it.service == owner).map(|it| it.started)
 }
 
+/// Without Docker, only another node can start the replacement, and it gets the volume only once nothing runs here.
+fn can_be_replaced(cx: &Context, volume: VolumeId, service: &ServiceSpec) -> bool {
+    if cx.docker.can_run(service) {
+        return cx.images.suffice_for(service);
+    }
+    cx.instances_of(volume).iter().all(|instance| instance.service == service.id)
+        && cx.map_view().volume(&volume).is_some_and(|listed| {
+            has_failover_candidate(cx, &listed.spec, cx.placement(volume).as_ref())
+        })
+}
+
 fn stop_permit(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) -> Option<Permit> {
     if wanted.is_some() && cx.engine.is_docker_stopped(instance.service) {
         return None;
@@ -50,9 +62,9 @@ fn stop_permit(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) 
     let Some(service) = wanted.filter(has_network) else {
         return Some(Permit::always(Unconditional::Unwanted));
     };
-    // An outdated one runs on until the new one's image is here, its dependencies are met, and it has the turn.
+    // An outdated one runs on until its replacement can start, its dependencies are met, and it has the turn.
     if cx.is_current(service)
-        || (cx.docker.can_run(service) && !cx.images.suffice_for(service))
+        || !can_be_replaced(cx, instance.volume, service)
         || !cx.is_active(service)
     {
         None
@@ -202,3 +214,6 @@ impl Controller {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
