@@ -21,7 +21,10 @@
 //! settings_file
 //! ```
 
-#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "only the client is built"))]
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(unused, unreachable_pub, reason = "only the client is built")
+)]
 
 pub mod cli;
 #[cfg(any(test, feature = "fuzzing"))]
