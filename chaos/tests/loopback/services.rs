@@ -201,15 +201,9 @@ async fn a_stop_outlasts_its_node(mesh: &mut Mesh) -> Result<()> {
     ensure!(running_on(&mesh.status(one).await?).is_none(), "it was started by the failover");
     is_refused(mesh, &[one, two]).await?;
     ask(mesh, two, ServiceRequest::Start { service: tally() }).await?;
-    let serves_the_same_data = async |node: usize| {
-        let after = HttpClient::new(mesh.nodes()[node].http(), HOST).get("/", PATIENCE).await;
-        let after = after.map_err(|failure| anyhow::anyhow!("{failure}"))?;
-        ensure!(before == after, "{before:?} was there, and {after:?} came back");
-        Ok(())
-    };
-    serves_the_same_data(two).await?;
-    mesh.until(one, PATIENCE, "gossip has spread the start", |s| running_on(s).is_some()).await?;
-    serves_the_same_data(one).await?;
+    let after = HttpClient::new(mesh.nodes()[one].http(), HOST).get("/", PATIENCE).await;
+    let after = after.map_err(|failure| anyhow::anyhow!("{failure}"))?;
+    ensure!(before == after, "{before:?} was there, and {after:?} came back");
     mesh.node_mut(host)?.start(None)?;
     mesh.node_mut(host)?.wait_until_up().await?;
     let whole = |s: &Status| settled(s, NODES.len());
