@@ -1,6 +1,7 @@
 """Runs the steps of scripts/test, and keeps their results. A result counts only for its commit and its release files."""
 
 import fcntl
+import filecmp
 import hashlib
 import json
 import os
@@ -9,8 +10,8 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
@@ -19,6 +20,8 @@ from shared.commands import CheckError, require, run, say
 
 BUILD = "release_files"
 STEP_LIMIT_SECONDS = 12 * 3600
+# There is one virtual machine.
+SHARED_LOCKS = {"server": "virtual-machine", "power_cuts": "virtual-machine"}
 # These say where inputs are. The other variables of the tests can shorten a step, or give it another binary.
 KEPT_VARIABLES = ("FLOCKER_COMPOSE_FILES", "FLOCKER_CLUSTER_FILES", "FLOCKER_RELEASES", "FLOCKER_DEBIAN_MIRROR")
 DROPPED_PREFIXES = ("FLOCKER_", "NEXTEST_", "PROPTEST_", "FUZZ_", "HOSTS_BIN", "RUSTFLAGS", "CARGO_PROFILE_")
@@ -96,6 +99,24 @@ class Qualification:
         except (TypeError, ValueError) as error:
             raise CheckError(f"{self.journal} is damaged; remove it to start again: {error}") from error
 
+    @contextmanager
+    def lock(self, name: str, wait: bool = True) -> Iterator[bool]:
+        """Excludes the other runs in this target directory. Yields whether the lock is held."""
+        with (self.directory.parent / f"{name}.lock").open("w") as file:
+            is_held = False
+            with suppress(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+                is_held = True
+            yield is_held
+
+    def record(self, attempt: Attempt, index: int | None = None) -> int:
+        """Appends an attempt to the journal, or replaces the one at `index`. Returns its index."""
+        with self.lock("journal"):
+            attempts = self.load()
+            index = len(attempts) if index is None else index
+            self.save([*attempts[:index], attempt, *attempts[index + 1 :]])
+            return index
+
     def save(self, attempts: Sequence[Attempt]) -> None:
         partial = self.journal.with_suffix(".partial")
         with partial.open("w") as file:
@@ -113,27 +134,31 @@ class Qualification:
         for step in named:
             require(step in self.steps, f"there is no step '{step}'")
         self.binary.parent.mkdir(parents=True, exist_ok=True)
-        with (self.directory.parent / "lock").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError as error:
-                raise CheckError(f"another qualification uses {self.directory.parent}") from error
-            if state(self.results()[BUILD]) != "passed":
-                shutil.rmtree(self.release, ignore_errors=True)
-                require(self.attempt(BUILD) == "passed", "no step can run without the release files")
-            # The checks find it on the PATH by this name.
-            self.binary.unlink(missing_ok=True)
-            shutil.copy(self.release / f"flocker-linux-{platform.machine()}", self.binary)
-            unfinished = [step for step, attempts in self.results().items() if state(attempts) in ("not run", "interrupted")]
-            for step in named or unfinished:
-                if step != BUILD:
+        with self.lock(BUILD):
+            self.prepare_release()
+        for step in named or self.steps:
+            if step == BUILD:
+                continue
+            with self.lock(SHARED_LOCKS.get(step, step), wait=False) as is_held:
+                if not is_held:
+                    say(f"{step}: not started, because another qualification is running it or uses its machine")
+                elif named or state(self.results()[step]) in ("not run", "interrupted"):
                     self.attempt(step)
+
+    def prepare_release(self) -> None:
+        if state(self.results()[BUILD]) != "passed":
+            shutil.rmtree(self.release, ignore_errors=True)
+            require(self.attempt(BUILD) == "passed", "no step can run without the release files")
+        # The checks find the binary on the PATH by its plain name. Another run may be using it.
+        released = self.release / f"flocker-linux-{platform.machine()}"
+        if not (self.binary.exists() and filecmp.cmp(released, self.binary, shallow=False)):
+            self.binary.unlink(missing_ok=True)
+            shutil.copy(released, self.binary)
 
     def attempt(self, step: str) -> Outcome:
         attempt = Attempt(step, self.digest())
-        attempts = [*self.load(), attempt]
-        self.save(attempts)
-        log = self.directory / f"{len(attempts):03}-{step}.log"
+        index = self.record(attempt)
+        log = self.directory / f"{index + 1:03}-{step}.log"
         say(f"{step}: {log}")
         began = time.monotonic()
         code = self.execute(step, log)
@@ -143,9 +168,9 @@ class Qualification:
             attempt.files = self.digest()
         if attempt.outcome == "failed":
             # It counts even if the step has changed the checkout, as a fuzzer does that saves its input.
-            self.save(attempts)
+            self.record(attempt, index)
         require(self.clean_commit() == self.commit, f"another commit was checked out during {step}")
-        self.save(attempts)
+        self.record(attempt, index)
         say(f"{step}: {attempt.outcome}")
         return attempt.outcome
 

@@ -1,9 +1,9 @@
 """Qualifies a small repository whose steps do as each test says, and checks that the real steps leave nothing out."""
 
-import fcntl
 import io
 import os
 import re
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import redirect_stdout
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -88,13 +88,28 @@ class Runs(TestCase):
         self.shell("rm input")
         self.expect("passed", "failed", "not run")
 
+    def test_two_runs_share_the_steps_and_keep_each_others_results(self) -> None:
+        self.shell("mkdir target; mkfifo target/started target/finish")
+        first = self.open(one="echo >target/started; cat target/finish")
+        with ThreadPoolExecutor() as pool:
+            running = pool.submit(first.run, [])
+            self.shell("cat target/started")
+            try:
+                with first.binary.open() as binary:
+                    self.open().run(["one"])
+                    self.open(two="false").run([])
+                    self.assertEqual(os.fstat(binary.fileno()).st_nlink, 1, "the binary was replaced while in use")
+                self.expect("passed", "interrupted", "failed")
+            finally:
+                self.shell("echo >target/finish")
+            running.result()
+        self.expect("passed", "passed", "failed")
+        self.assertEqual(self.shell("xargs <target/ran"), "release_files one two")
+
     def test_refusals_name_their_cause(self) -> None:
         qualification = self.open()
         self.assertRaisesRegex(CheckError, "no step 'three'", qualification.run, ["three"])
         qualification.run([])
-        with (qualification.directory.parent / "lock").open() as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            self.assertRaisesRegex(CheckError, "another qualification", qualification.run, [])
         qualification.journal.write_text("[")
         self.assertRaisesRegex(CheckError, "damaged", qualification.results)
 
