@@ -46,7 +46,13 @@ x-sentinel: &sentinel
       sentinel failover-timeout main 20000
       END
       exec redis-server sentinel.conf --sentinel
-  healthcheck: {test: redis-cli -p 26379 sentinel ckquorum main | grep ^OK, interval: 3s, start_period: 2m}
+  healthcheck:
+    # A sentinel learns of replicas from the primary, every 10 s. A failover leaves out those that it does not know.
+    test: >-
+      redis-cli -p 26379 sentinel ckquorum main | grep ^OK &&
+      [ "$$(redis-cli -p 26379 sentinel replicas main | grep -cx runid)" -ge 2 ]
+    interval: 3s
+    start_period: 2m
   x-flocker: {member-of: sentinel}
 
 services:
