@@ -8,7 +8,9 @@ use flocker_base::clock::millis;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::{Edit, MapError, MapView, NodeChange};
 use flocker_gossip::membership::Liveness;
-use flocker_gossip::model::{LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters};
+use flocker_gossip::model::{
+    Availability, LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters,
+};
 
 use super::AgentOperations;
 use super::id_prefix::by_id;
@@ -217,7 +219,29 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
     for (service, _) in crate::agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
         outcome.needs_force.push(format!("no other live node has the image of service {service}"));
     }
+    let nodes: Vec<NodeInfo> = view.nodes().map(|node| info(cx, &node.spec)).collect();
+    if may_be_cut_off_from(spec.store, &nodes) {
+        outcome.needs_force.push(format!(
+            "{} reaches no majority, so {} may still be serving with the other nodes (check on one of them)",
+            cx.name, spec.name
+        ));
+    }
     outcome
+}
+
+/// Whether `target` is one of several unreachable nodes that are at least as many as the live ones.
+/// This node's map may then lack the work that `target` has. Nodes that left or were drained get none.
+fn may_be_cut_off_from(target: StoreId, nodes: &[NodeInfo]) -> bool {
+    let live = nodes.iter().filter(|node| node.state == NodeState::Live).count();
+    let unreachable: Vec<&NodeInfo> = nodes
+        .iter()
+        .filter(|node| matches!(node.state, NodeState::Suspected | NodeState::Unknown))
+        .collect();
+    unreachable.len() >= live.max(2)
+        && unreachable.iter().any(|node| {
+            node.store == target
+                && matches!(node.availability, Availability::Active | Availability::Cordoned)
+        })
 }
 
 fn outcome<'a>(
@@ -240,14 +264,17 @@ fn outcome<'a>(
         if rests.master == store {
             found.needs_force.push(format!("it is the master of volume {volume}"));
         }
+        // During a change of voters, an election also needs a majority of the former ones.
+        let former = placement.and_then(|placement| placement.voters.joint.as_ref());
+        let sets = [rests.voters].into_iter().chain(former).filter(|set| set.contains(&store));
+        let mut counts =
+            sets.map(|set| (set.iter().filter(|voter| lives(**voter)).count(), set.len()));
+        if let Some((left, all)) = counts.find(|(left, all)| left * 2 <= *all) {
+            found.needs_force.push(format!(
+                "volume {volume} would have {left}/{all} live voters, too few to elect a master"
+            ));
+        }
         if rests.voters.contains(&store) {
-            let left = rests.voters.iter().filter(|voter| lives(**voter)).count();
-            if left * 2 <= rests.voters.len() {
-                found.needs_force.push(format!(
-                    "volume {volume} would have {left}/{} live voters, too few to elect a master",
-                    rests.voters.len()
-                ));
-            }
             let effect = match rests.voters.len() {
                 1 => "has no master until you recover it as status advises",
                 _ => "loses a voter until another node replaces it",
@@ -270,6 +297,7 @@ mod tests {
     use flocker_gossip::model::{Birth, PlacementState, VolumePolicy, VoterConfig};
 
     use super::*;
+    use crate::agent::wiring::testing::TestCluster;
 
     fn store(id: u8) -> StoreId {
         StoreId::from_bytes([id; 16])
@@ -297,6 +325,52 @@ mod tests {
         let is_live = live.iter().any(|id| store(*id) == node.store);
         let lives = |s: StoreId| s != node.store && live.iter().any(|id| store(*id) == s);
         outcome(&node, is_live, [(spec, placed)].into_iter(), lives)
+    }
+
+    #[tokio::test]
+    async fn an_isolated_node_removes_another_only_by_force() {
+        let cluster = TestCluster::start(3).await;
+        cluster.isolate(0).await;
+        let remove = async |at: usize, node: &str, force| {
+            cluster.nodes[at].api.remove_node(NodeRemove { node: node.to_owned(), force }).await
+        };
+        let error = remove(0, "node-3", false).await.expect_err("node-3 is up");
+        assert!(error.to_string().contains("node-1 reaches no majority"), "{error}");
+        assert!(cluster.nodes[0].cx.map_view().nodes().all(|node| !node.spec.removed));
+        remove(0, "node-3", true).await.expect("force overrides it");
+        remove(1, "node-1", false).await.expect("the majority needs no force");
+    }
+
+    #[tokio::test]
+    async fn only_unexplained_absences_suggest_a_partition() {
+        use Availability::{Active, Cordoned, Drained, Retired};
+        use NodeState::{Left, Live, Removed, Suspected, Unknown};
+        let cluster = TestCluster::start(1).await;
+        let template = cluster.nodes[0].api.nodes().await.expect("a list").nodes.remove(0);
+        // The first node is the one to remove.
+        for (states, availability, expected) in [
+            (&[Suspected, Live][..], Active, false),
+            (&[Suspected, Unknown, Live], Cordoned, true),
+            (&[Suspected, Suspected, Live, Live], Active, true),
+            (&[Suspected, Suspected, Live, Live, Live], Active, false),
+            (&[Suspected, Left, Removed, Live], Active, false),
+            (&[Left, Suspected, Suspected, Live], Active, false),
+            (&[Suspected, Suspected, Live], Drained, false),
+            (&[Unknown, Unknown, Live], Retired, false),
+        ] {
+            let node = |(&state, id)| NodeInfo {
+                store: store(id),
+                state,
+                availability,
+                ..template.clone()
+            };
+            let nodes: Vec<NodeInfo> = states.iter().zip(0..).map(node).collect();
+            assert_eq!(
+                may_be_cut_off_from(store(0), &nodes),
+                expected,
+                "{states:?}, {availability}"
+            );
+        }
     }
 
     #[test]
@@ -344,5 +418,10 @@ mod tests {
         };
         assert!(of(&spec, Some(&moved), 1, &[2, 3]).needs_force.is_empty());
         assert_eq!(of(&spec, Some(&moved), 2, &[1, 3]).needs_force.len(), 1);
+
+        let mut changing = moved;
+        changing.voters.joint = Some([store(2), store(4)].into_iter().collect());
+        let former = of(&spec, Some(&changing), 4, &[1, 2, 3]);
+        assert!(former.needs_force[0].contains("1/2 live voters"), "{former:?}");
     }
 }
