@@ -36,8 +36,8 @@ mod preview;
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a service to stop, beside its own grace, or to answer once it is to run.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time for a stop to reach this node's map from the volume's master.
-const STOP_SYNC_TIME: Duration = Duration::from_secs(10);
+/// Time for a stop or a start to reach this node's map from the volume's master.
+const SYNC_TIME: Duration = Duration::from_secs(10);
 /// The longest that anybody may wait for services.
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 /// About so many instances end at the same time.
@@ -102,7 +102,7 @@ pub(super) async fn restart(
             .hint(format!("start it: flocker service start {name}")));
     }
     if matches!(cx.phase(&spec), Phase::Exited(_) | Phase::Stopped) {
-        rollout::wait(cx, &[reruns::rerun(cx, &spec).await?], SETTLE_TIMEOUT, progress).await?;
+        until_settled(cx, &reruns::rerun(cx, &spec).await?, SETTLE_TIMEOUT, progress).await?;
         return Ok(ServiceChanged {
             services: vec![name.clone()],
             text: format!("service {name} was run again"),
@@ -114,7 +114,7 @@ pub(super) async fn restart(
         None => format!("all instances of {name} were restarted"),
     };
     let within = restart_timeout(wanted.stop_grace, wanted.instances);
-    rollout::wait(cx, &[wanted], within, progress).await?;
+    until_settled(cx, &wanted, within, progress).await?;
     Ok(ServiceChanged { services: vec![name.clone()], text })
 }
 
@@ -203,32 +203,39 @@ pub(super) async fn ensure_stopped(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
     let wanted = mark_stopped(cx, name, stopped).await?;
+    let mut within = SETTLE_TIMEOUT;
     if stopped {
-        until_stopped(cx, &wanted, progress).await
-    } else {
-        rollout::wait(cx, &[wanted], SETTLE_TIMEOUT, progress).await
+        within += cx.runs.stops.timeout(wanted.id, cx.now()).unwrap_or(wanted.stop_grace);
     }
+    until_settled(cx, &wanted, within, progress).await
 }
 
-/// Fails once another command starts the service, because a project's stop blocks its other operations.
-async fn until_stopped(
+/// Waits until the service is ready or stopped, as wanted. Fails once another command asks for the
+/// opposite, because a project's operation blocks others while it waits.
+async fn until_settled(
     cx: &Arc<Context>,
     wanted: &ServiceSpec,
+    within: Duration,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
-    let grace = cx.runs.stops.timeout(wanted.id, cx.now()).unwrap_or(wanted.stop_grace);
-    let stopping =
-        rollout::wait(cx, std::slice::from_ref(wanted), SETTLE_TIMEOUT + grace, progress);
-    let started = async {
-        tokio::time::sleep(STOP_SYNC_TIME).await;
+    let settling = Box::pin(rollout::wait(cx, std::slice::from_ref(wanted), within, progress));
+    let reversed = async {
+        tokio::time::sleep(SYNC_TIME).await;
         let mut map = cx.map.watch();
-        map.wait_for(|view| view.service(&wanted.id).is_some_and(|it| !it.stopped)).await.is_ok()
+        map.wait_for(|view| view.service(&wanted.id).is_none_or(|it| it.stopped) != wanted.stopped)
+            .await
+            .is_ok()
     };
     tokio::select! {
         biased;
-        result = stopping => result,
-        true = started => {
-            let text = format!("service {} has not stopped: another command may have started it", wanted.name);
+        result = settling => result,
+        true = reversed => {
+            let why = if wanted.stopped {
+                "has not stopped: another command may have started it"
+            } else {
+                "is not ready: another command may have stopped or removed it"
+            };
+            let text = format!("service {} {why}", wanted.name);
             Err(ApiError::internal(text).hint("see 'flocker ps', and repeat the command if needed"))
         }
     }
@@ -289,7 +296,7 @@ async fn scale(
     // Those that end finish what they have, some at a time.
     let once = SETTLE_TIMEOUT.saturating_add(wanted.stop_grace);
     let within = once.saturating_mul(u32::from(1 + changed / AT_ONCE)).min(LONGEST_WAIT);
-    rollout::wait(cx, &[wanted], within, progress).await?;
+    until_settled(cx, &wanted, within, progress).await?;
     let text = match instances {
         1 => format!("1 instance of {name} is ready"),
         _ => format!("{instances} instances of {name} are ready"),
@@ -432,8 +439,29 @@ mod tests {
         cluster.settle().await;
         let node = cluster.running("db").await.0;
         let overtaken = ServiceSpec { stopped: true, ..node.service("db") };
-        let result = Box::pin(until_stopped(&node.cx, &overtaken, &mpsc::channel(1).0)).await;
+        let result =
+            Box::pin(until_settled(&node.cx, &overtaken, SETTLE_TIMEOUT, &mpsc::channel(1).0))
+                .await;
         assert!(result.unwrap_err().message.contains("another command may have started it"));
+    }
+
+    #[tokio::test]
+    async fn a_restart_fails_once_a_stop_has_overtaken_it() {
+        for volumes in ["[]", "[/data]"] {
+            let cluster = TestCluster::with_containers(1).await;
+            let web =
+                format!("image: web, command: [never-ready], ports: ['81:1'], volumes: {volumes}");
+            cluster.up(&format!("services: {{web: {{{web}}}}}")).await;
+            let node = cluster.running("web").await.0;
+            let (name, progress) = (node.service("web").name, mpsc::channel(1).0);
+            let stop = async {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                mark_stopped(&node.cx, &name, true).await.expect("it is marked");
+            };
+            let (result, ()) = tokio::join!(Box::pin(restart(&node.cx, &name, &progress)), stop);
+            let error = result.unwrap_err();
+            assert!(error.message.contains("another command may have stopped"), "{error}");
+        }
     }
 
     #[test]
