@@ -147,10 +147,6 @@ impl Sources {
         self.nodes.iter().any(|n| n.store == store && n.liveness == Liveness::Live)
     }
 
-    fn is_live(&self, node: &Name) -> bool {
-        self.nodes.iter().any(|n| n.name == *node && n.liveness == Liveness::Live)
-    }
-
     /// Whether the node reported of all that it has.
     fn has_told_all(&self, store: StoreId) -> bool {
         self.reports.get(&store).is_some_and(|report| report.more_after.is_none())
@@ -244,7 +240,10 @@ fn volume_state(
     needs_decision: bool,
 ) -> VolumeState {
     match (holder, placement) {
-        (_, Some(p)) if p.state == PlacementState::Deleted => VolumeState::Deleted,
+        // It has left the trash, which only a live master announces.
+        (_, Some(p)) if p.state == PlacementState::Deleted && sources.lives(p.holder) => {
+            VolumeState::Deleted
+        }
         (Some(copy), _) if copy.frozen => VolumeState::Frozen,
         (Some(_), Some(p)) if matches!(p.state, PlacementState::Releasing(_)) => {
             VolumeState::Moving

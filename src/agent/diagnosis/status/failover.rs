@@ -1,5 +1,7 @@
 //! Explains whether a volume can fail over automatically and, if not, what the operator can do.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flocker_base::{Name, StoreId};
@@ -176,19 +178,39 @@ pub(super) fn late(sources: &Sources, volume: &VolumeStatus) -> Vec<Late> {
     volume.replicas.iter().filter_map(of_copy).collect()
 }
 
-/// The command that gives a volume a master which no election can; nothing if one still can.
-/// With it comes whether it uses force.
+/// The live replicas that may have data, best first: undamaged, then newest.
+fn promotable(sources: &Sources, spec: &VolumeSpec, placement: Option<&Placement>) -> Vec<Name> {
+    let copy = |store| sources.copies(spec.id).find(|(on, _)| *on == store).map(|(_, copy)| copy);
+    let head = |store| copy(store).and_then(|copy| copy.head);
+    let mut replicas = placement.map_or(&spec.birth.replicas, |p| &p.replicas).clone();
+    replicas.retain(|&store| {
+        sources.lives(store)
+            && (head(store).is_some() || !sources.has_told_all(store))
+            && sources.reports.get(&store).is_none_or(|report| !report.condemned)
+    });
+    replicas.sort_by_key(|&store| {
+        (copy(store).is_some_and(|copy| copy.damage.is_some()), Reverse(head(store)))
+    });
+    replicas.into_iter().map(|store| sources.name(store)).collect()
+}
+
+/// The command that promotes the best live replica, and whether it uses force. `None` if an
+/// election can still succeed, or if no live node has the data.
 pub(super) fn promotion(sources: &Sources, volume: &VolumeStatus) -> Option<(String, bool)> {
     let (spec, placement) = sources.volumes.iter().find(|(spec, _)| spec.id == volume.id)?;
     let last = placement.as_ref().map_or(spec.birth.master, |p| p.holder);
-    let mut live = volume.replicas.iter().map(|copy| &copy.node).filter(|n| sources.is_live(n));
+    let replicas = promotable(sources, spec, placement.as_ref());
+    let mut live = replicas.iter();
     // Of a master that lives and lost its voters, its own copy is the newest.
     let last_name = sources.name(last);
     let copy = if sources.lives(last) { &last_name } else { live.next()? };
     let name = &volume.name;
-    let dead = |voter: &&Name| !sources.is_live(voter);
-    if volume.voters.iter().filter(|voter| !dead(voter)).count() * 2 <= volume.voters.len() {
-        let gone = if *copy == last_name { volume.voters.iter().find(dead)? } else { &last_name };
+    let birth = VoterConfig::birth(spec.birth.voters.clone());
+    let voters = placement.as_ref().map_or(&birth, |placement| &placement.voters);
+    let (up, down): (BTreeSet<_>, _) =
+        voters.members().into_iter().partition(|voter| sources.lives(*voter));
+    if !voters.is_quorum(&up) {
+        let gone = sources.name(if *copy == last_name { *down.first()? } else { last });
         let command = format!("flocker volume promote {name} --node {copy} --force --gone {gone}");
         return Some((command, true));
     }

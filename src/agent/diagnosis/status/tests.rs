@@ -402,6 +402,49 @@ fn the_command_to_promote_is_one_that_is_followed() {
 }
 
 #[test]
+fn a_promotion_during_a_change_of_voters_needs_force_without_the_former_majority() {
+    let mut sources = sources();
+    sources.nodes[1].liveness = Liveness::Suspected;
+    sources.reports.remove(&store(2));
+    let placement = sources.volumes[0].1.as_mut().expect("a placement");
+    placement.voters.joint = Some([store(2)].into_iter().collect());
+    let command = "flocker volume promote data --node eu-1 --force --gone eu-2".to_owned();
+    assert_eq!(failover::promotion(&sources, &build(&sources).volumes[0]), Some((command, true)));
+}
+
+#[test]
+fn a_volume_that_left_the_trash_without_its_master_is_advised_a_usable_replica() {
+    let mut sources = sources();
+    sources.nodes[1].liveness = Liveness::Removed;
+    sources.reports.remove(&store(2));
+    sources.reports.get_mut(&store(1)).expect("it reports").condemned = true;
+    sources.volumes[0].0.policy.failover = Failover::Manual;
+    sources.volumes[0].1.as_mut().expect("a placement").state = PlacementState::Deleted;
+    let commands =
+        Vec::from_iter(build(&sources).attention.into_iter().filter_map(|it| it.command));
+    assert!(commands.iter().any(|it| it.contains("promote data --node us-3")), "{commands:?}");
+}
+
+#[test]
+fn only_the_newest_replica_is_advised_for_a_promotion() {
+    let advice = |numbers: [Option<u64>; 2]| {
+        let mut sources = sources();
+        sources.nodes[1].liveness = Liveness::Suspected;
+        sources.reports.remove(&store(2));
+        sources.volumes[0].0.policy.failover = Failover::Manual;
+        for (report, number) in sources.reports.values_mut().zip(numbers) {
+            report.copies[0].head = number.map(head);
+        }
+        let (command, _) = failover::promotion(&sources, &build(&sources).volumes[0])?;
+        command.strip_prefix("flocker volume promote data --node ").map(str::to_owned)
+    };
+    assert_eq!(advice([Some(2), Some(1)]).as_deref(), Some("eu-1"));
+    assert_eq!(advice([Some(1), Some(2)]).as_deref(), Some("us-3"));
+    assert_eq!(advice([None, Some(1)]).as_deref(), Some("us-3"));
+    assert_eq!(advice([None, None]), None);
+}
+
+#[test]
 fn a_service_without_a_volume_shows_its_instances_and_how_many_are_missing() {
     let mut sources = sources();
     let web = ServiceId::new(WallTime::from_millis(2), [9; 10]);
