@@ -121,7 +121,7 @@ pub(super) fn reachable(cx: &Context) -> Vec<StoreId> {
 }
 
 /// The barrier with these nodes. Returns the claims of each peer that has answered.
-pub(super) async fn exchange(
+pub(crate) async fn exchange(
     cx: &Context,
     mut peers: Vec<StoreId>,
 ) -> BTreeMap<StoreId, Vec<Record>> {

@@ -216,7 +216,9 @@ async fn send(
         Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
         // The volume may have no replica left, and then never has a master again.
-        Place::There(master) if is_removed(&cx.map_view(), master) && removes(amendment) => {
+        Place::There(master)
+            if is_removed(&cx.map_view(), master) && removes_or_restores(amendment) =>
+        {
             make(cx, amendment.clone())
         }
         Place::There(master) if !cx.is_live(master) => {
@@ -242,10 +244,10 @@ async fn send(
     }
 }
 
-/// Whether it deletes a service, or puts a volume in the trash.
-fn removes(amendment: &Amendment) -> bool {
-    amendment.deletes()
-        || amendment.wanted::<VolumeSpec>().is_some_and(|volume| volume.policy.trash.is_some())
+/// Whether it deletes a service, or moves a volume into or out of the trash.
+fn removes_or_restores(amendment: &Amendment) -> bool {
+    let volumes = [amendment.seen::<VolumeSpec>(), amendment.wanted::<VolumeSpec>()];
+    amendment.deletes() || volumes.iter().flatten().any(|volume| volume.policy.trash.is_some())
 }
 
 fn place_of(cx: &Context, volume: VolumeId) -> Place {

@@ -11,9 +11,10 @@ use flocker_gossip::model::{Keeping, VolumeSpec};
 use flocker_replicate::{Destroy, Guid, SnapshotInfo};
 
 use crate::agent::catalog::inventory;
-use crate::agent::context::Context;
+use crate::agent::context::capabilities::{Capability, lacks};
 use crate::agent::context::error::StepError;
 use crate::agent::context::rpc_client::call_peer;
+use crate::agent::context::{Context, barrier};
 use crate::agent::rpc::{Reply, Request};
 use crate::agent::state::snapshot_names;
 use crate::task::spawn_blocking;
@@ -88,6 +89,9 @@ pub(crate) async fn discard(
             Ok(other) => return Err(StepError::Kept(format!("{other:?}"))),
             Err(error) => return Err(kept(&error)),
         };
+    if why == Why::Unwanted && is_placed_here(cx, volume, master).await? {
+        return Ok(());
+    }
     let backend = Arc::clone(&cx.backend);
     let line = spawn_blocking(move || backend.list(id)).await??;
     if cx.promoted.epoch(id).is_some() || cx.holds(id).is_some() {
@@ -143,6 +147,19 @@ pub(crate) async fn discard(
     tracing::info!(volume = %volume.name, "{text}");
     cx.events.add(cx.clock.wall(), "copy.discarded", volume.name.as_str(), text);
     forget(cx, volume).await
+}
+
+/// Waits for the master's map: a new replica's first snapshot can arrive before the placement that names it.
+async fn is_placed_here(
+    cx: &Context,
+    volume: &VolumeSpec,
+    master: StoreId,
+) -> Result<bool, StepError> {
+    let answers = Box::pin(barrier::exchange(cx, vec![master])).await;
+    if answers.is_empty() && !lacks(cx, master, Capability::Operations) {
+        return Err(StepError::Kept("its master did not confirm the placement".to_owned()));
+    }
+    Ok(cx.placement(volume.id).is_some_and(|placement| placement.replicas.contains(&cx.me)))
 }
 
 /// Forgets what was known of a copy that is gone.

@@ -5,7 +5,7 @@ use flocker_gossip::map::{Edit, NodeChange};
 use flocker_gossip::model::Removal;
 
 use super::*;
-use crate::api::{DownRequest, Operations as _, ProblemKind};
+use crate::api::{DownRequest, Operations as _, ProblemKind, VolumeRequest};
 
 async fn has_problem(node: &TestNode, kind: ProblemKind) -> bool {
     node.api.status_report().await.unwrap().problems.iter().any(|problem| problem.kind == kind)
@@ -43,6 +43,25 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
     node.api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
     assert!(node.cx.map_view().volume_named(&name("data")).is_none());
     assert!(!has_problem(node, ProblemKind::NoMaster).await);
+
+    let undelete = VolumeRequest::Undelete { volume: "data".parse().unwrap(), name: None };
+    node.api.volume(undelete, tokio::sync::mpsc::channel(1).0).await.unwrap();
+    assert!(node.cx.map_view().volume_named(&name("data")).is_some());
+}
+
+#[tokio::test]
+async fn a_replica_is_not_discarded_on_an_outdated_placement() {
+    use crate::agent::volume::replica_gc::{Why, discard};
+    let cluster = TestCluster::start(2).await;
+    cluster.deploy(DATABASE).await;
+    let volume = cluster.nodes[0].volume("data");
+    let master = cluster.master_of(volume.id).await.cx.me;
+    let replica = cluster.nodes.iter().find(|node| node.cx.me != master).unwrap();
+    eventually("it has a snapshot", async || replica.cx.replicator.head(volume.id)).await;
+    eventually("it knows the placement", async || replica.cx.placement(volume.id)).await;
+    Box::pin(discard(&replica.cx, &volume, master, Why::Unwanted)).await.unwrap();
+    assert!(replica.cx.replicator.head(volume.id).is_some());
+    assert!(!replica.event_kinds().await.contains(&"copy.discarded".to_owned()));
 }
 
 #[tokio::test]
