@@ -41,9 +41,8 @@ pub(super) async fn run(projects: &[&'static str], began: Duration) -> Result<()
         command(COPY, "down --volumes --yes", &[Effect::Stop, Effect::SetBack]).await.ok();
     }
     for project in projects {
-        if history().has_cause(Effect::Stop, project, Duration::ZERO) {
-            command(project, "start", &[]).await.ok();
-        }
+        let was_stopped = history().has_cause(Effect::Stop, project, Duration::ZERO);
+        let start_failed = was_stopped && command(project, "start", &[]).await.is_err();
         // A deployment takes long, and can hide what has not recovered by itself.
         if !history().has_cause(Effect::Redefine, project, began)
             && !history().has_cause(Effect::Override, "", began)
@@ -56,6 +55,10 @@ pub(super) async fn run(projects: &[&'static str], began: Duration) -> Result<()
         let mut deploy = Command::deploy(pick(&members), &release, "--wait");
         deploy.patience = PATIENCE;
         deploy.run().await?;
+        // A start does not get past a broken release, and a deployment leaves stopped services stopped.
+        if start_failed {
+            command(project, "start", &[]).await?;
+        }
         all_run(project, |number| number == release.number)?;
     }
     Ok(())
