@@ -42,7 +42,8 @@ pub(super) async fn run(projects: &[&'static str], began: Duration) -> Result<()
     }
     for project in projects {
         let was_stopped = history().has_cause(Effect::Stop, project, Duration::ZERO);
-        let start_failed = was_stopped && command(project, "start", &[]).await.is_err();
+        let start_timed_out = was_stopped
+            && command(project, "start", &[]).await.is_err_and(|why| why.ends_with("did not end"));
         // A deployment takes long, and can hide what has not recovered by itself.
         if !history().has_cause(Effect::Redefine, project, began)
             && !history().has_cause(Effect::Override, "", began)
@@ -56,7 +57,7 @@ pub(super) async fn run(projects: &[&'static str], began: Duration) -> Result<()
         deploy.patience = PATIENCE;
         deploy.run().await?;
         // A start does not get past a broken release, and a deployment leaves stopped services stopped.
-        if start_failed {
+        if start_timed_out {
             command(project, "start", &[]).await?;
         }
         all_run(project, |number| number == release.number)?;
