@@ -255,6 +255,10 @@ impl LeaseCore {
         let holder = holder.clone();
         self.out.write(Write::Holder(volume, holder));
         self.out.emit(LeaseEvent::VotersChanged { volume, config: config.clone() });
+        if config.voters[..] == [self.me] {
+            // A service that starts now must not get the deadline of the former voters.
+            self.refresh(now);
+        }
         if let Some(request) = change.request {
             self.out.reply(request, Ok(Outcome::Voters(config)));
         }

@@ -516,6 +516,21 @@ fn voters_change_through_a_joint_configuration_that_is_durable_first() {
     assert!(commands.contains(&Command::Reply(request, Ok(Outcome::Voters(config)))));
 }
 
+#[test]
+fn the_deadline_ends_with_the_change_to_a_sole_voter() {
+    let mut bench = holder();
+    let voters = [store(1)].into();
+    bench.step(1, Event::ChangeVoters { volume: volume(), voters, request: Request(4) });
+    assert_ne!(held_until(&bench), Some(BootTime::NEVER));
+    let version = ConfigVersion { epoch: epoch(1), number: 1 };
+    let verdict = Verdict::Yes;
+    let reply = SetConfigReply { volume: volume(), epoch: epoch(1), version, support: 0, verdict };
+    let commands = bench.packet(10, 2, Message::SetConfigReply(reply));
+    let is_change = |event: &LeaseEvent| matches!(event, LeaseEvent::VotersChanged { .. });
+    assert!(events(&commands).iter().any(is_change), "{commands:?}");
+    assert_eq!(held_until(&bench), Some(BootTime::NEVER));
+}
+
 /// 2.11: a holder that is its only voter has no deadline.
 #[test]
 fn a_lone_voter_wins_alone_and_without_end() {
