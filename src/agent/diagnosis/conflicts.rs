@@ -16,6 +16,7 @@ use crate::agent::finding::Finding;
 use crate::agent::model::Unreadable;
 use crate::agent::node::removed::is_removed;
 use crate::agent::state::annotations;
+use crate::agent::state::releases::origins::are_duplicates;
 use crate::agent::volume::pending_edits::{self, Outcome};
 use crate::api::{
     ApiError, ConflictList, ErrorCode, FieldConflict, FieldValue, MapReply, MapRequest,
@@ -113,11 +114,10 @@ async fn rename(
     Ok(settled(record, text))
 }
 
-/// Whether another service on its volume was given the same name. Only that keeps the two from running at once.
+/// Whether its volume has a duplicate of it. Their common name may be all that keeps the two from running at once.
 fn is_twin(view: &MapView, service: &Listed<ServiceSpec>) -> bool {
-    let name = service.written().name;
     let mut all = service.volume_id().into_iter().flat_map(|volume| view.services_with(volume));
-    all.any(|other| other.spec.id != service.spec.id && other.written().name == name)
+    all.any(|other| are_duplicates(view, service, other))
 }
 
 /// The command that resolves a record's claim to a name that is in use.

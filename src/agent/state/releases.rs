@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 mod access_rules;
 pub(crate) mod definitions;
+pub(crate) mod origins;
 pub(crate) mod passes;
 pub(crate) mod target;
 

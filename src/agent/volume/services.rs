@@ -19,7 +19,9 @@ use crate::agent::service::{bundles, gate, images, pairs, secrets, updates};
 use crate::agent::state::gate::Permit;
 use crate::agent::state::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
 use crate::agent::state::layout_gate::Writers;
+use crate::agent::state::lifecycle::one_off::is_one_off;
 use crate::agent::state::pairs::is_stop_pending;
+use crate::agent::state::releases::origins::are_duplicates;
 use crate::agent::state::{lifecycle, readiness};
 use crate::engine::{Container, EngineError, Instance, Launch};
 
@@ -160,7 +162,10 @@ async fn start_as(
         return Ok(());
     }
     until_off_other_volumes(cx, service, volume).await;
-    refuse_duplicate(cx, service, volume).await?;
+    if !may_join(cx, service, volume).await? {
+        tokio::time::sleep(BLOCKED_RETRY).await;
+        return Ok(());
+    }
     bundles::unpack_for(cx, service).await?;
     updates::snapshot_if_due(cx, service).await?;
     let kept = Box::pin(pairs::keep_if_promoted(cx, service)).await;
@@ -272,22 +277,25 @@ pub(crate) fn quiesce(
 }
 
 /// Two nodes can create the same service at once, and two copies of a database must not share its files.
-async fn refuse_duplicate(
+/// So a duplicate is an error, and a removed service, which may be one, must stop first.
+async fn may_join(
     cx: &Context,
     service: &ServiceSpec,
     volume: VolumeId,
-) -> Result<(), StepError> {
+) -> Result<bool, StepError> {
     let running = cx.engine.instances().await;
     let view = cx.map_view();
-    let given_name = |id| view.service(&id).map(|listed| listed.written().name);
-    let mut others =
-        running.iter().filter(|other| other.volume == volume && other.service != service.id);
-    match given_name(service.id) {
-        Some(name) if others.any(|other| given_name(other.service).as_ref() == Some(&name)) => {
-            Err(StepError::Unfit(format!(
-                "another service named {name} runs on its volume: remove one of the two"
-            )))
+    for other in running.iter().filter(|other| other.volume == volume && !is_one_off(other.service))
+    {
+        let Some((own, other)) = view.service(&service.id).zip(view.service(&other.service)) else {
+            return Ok(false);
+        };
+        if are_duplicates(&view, own, other) {
+            return Err(StepError::Unfit(format!(
+                "it was created twice, and runs on its volume as {}: remove one of the two",
+                other.name
+            )));
         }
-        _ => Ok(()),
     }
+    Ok(true)
 }

@@ -57,7 +57,8 @@ impl<'a> Resolver<'a> {
             if let Usage::Owned(other) = usage(name) {
                 let text = format!("projects {project} and {other} both claim {kind} {name}");
                 return Err(bad(text).hint(format!(
-                    "rename it in the file, or release the name: flocker down -p {project}"
+                    "rename it in the file, or release the name: flocker down -p {project} (or -p {other}, \
+                     if project {project} had the name first)"
                 )));
             }
             return Ok(Choice { name: name.clone(), adopted: false, warning: None });

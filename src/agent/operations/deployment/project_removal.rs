@@ -21,7 +21,8 @@ use crate::agent::deploy::project::mounts::{self, relative};
 use crate::agent::deploy::project::{self, endpoints, set_of, unit};
 use crate::agent::snapshot::{members, trash};
 use crate::agent::state::operation_records::{Kind, Subject};
-use crate::agent::state::releases::{self, Cause};
+use crate::agent::state::releases::definitions::owns;
+use crate::agent::state::releases::{self, Cause, origins};
 use crate::agent::state::{self, groups};
 use crate::api::{
     ApiError, Change, ChangeKind, ChangedRecord, DeployReply, DownRequest, ErrorCode, Progress,
@@ -71,19 +72,13 @@ pub(crate) async fn remove_in(
     converge::before_release(cx, &request.project).await;
     let mesh = mesh(cx, |_| true);
     let existing = &mesh.existing;
-    let (own, others): (Vec<_>, Vec<_>) =
-        mesh.projects.iter().partition(|it| it.name == request.project);
-    let mut record = own.into_iter().next().cloned().ok_or_else(|| {
-        ApiError::not_found(format!("there is no project {}", request.project))
-            .hint("deploy it first, or specify another project with -p")
-    })?;
-    // What another project claims too is left to that one.
-    for other in &others {
-        record.services.retain(|_, name| other.services.values().all(|it| it != name));
-        record.volumes.retain(|_, name| other.volumes.values().all(|it| it != name));
-        record.secrets.retain(|_, name| other.secrets.values().all(|it| it != name));
-    }
-    let is_own = |service: &&ServiceSpec| record.services.values().any(|it| it == unit(service));
+    let view = cx.map_view();
+    let record = own_record(&view, &mesh.projects, &request.project)?;
+    let renamed = origins::renamed(&view, &record.name);
+    let is_own = |service: &&ServiceSpec| {
+        owns(&record, service) && !origins::is_foreign(&view, &record.name, service)
+            || only.is_none() && renamed.iter().any(|(_, own)| own.id == service.id)
+    };
     let is_chosen = |name: &Name| only.is_none_or(|names| names.contains(name));
     let (services, staying): (Vec<_>, Vec<_>) =
         existing.services.values().filter(is_own).cloned().partition(|own| is_chosen(&own.name));
@@ -127,6 +122,33 @@ pub(crate) async fn remove_in(
         }
     }
     Ok(reply)
+}
+
+/// A project's record, without the names whose records may be another project's.
+fn own_record(
+    view: &MapView,
+    all: &[ProjectSpec],
+    project: &Name,
+) -> Result<ProjectSpec, ApiError> {
+    let mut record = all.iter().find(|own| own.name == *project).cloned().ok_or_else(|| {
+        ApiError::not_found(format!("there is no project {project}"))
+            .hint("deploy it first, or specify another project with -p")
+    })?;
+    let has_service = |name: &Name| {
+        view.services().any(|own| unit(own) == name && !origins::is_foreign(view, project, own))
+    };
+    for other in all.iter().filter(|other| other.name != *project) {
+        let has_volume = |name: &Name| {
+            view.volume_named(name)
+                .is_some_and(|own| origins::has_volume_alone(view, [project, &other.name], own.id))
+        };
+        let ProjectSpec { services, volumes, secrets, .. } = &mut record;
+        services
+            .retain(|_, name| other.services.values().all(|it| it != name) || has_service(name));
+        volumes.retain(|_, name| other.volumes.values().all(|it| it != name) || has_volume(name));
+        secrets.retain(|_, name| other.secrets.values().all(|it| it != name));
+    }
+    Ok(record)
 }
 
 /// Before services of a project are removed, records what they mount for its next deployment.

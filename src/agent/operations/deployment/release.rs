@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::{Annotation, Edit, MapView};
-use flocker_gossip::model::{ServiceProgress, UpdateOutcome};
+use flocker_gossip::model::{ServiceProgress, ServiceSpec, UpdateOutcome};
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +22,7 @@ use crate::agent::state::annotations::{BACKUP_POLICY, RELEASE_HELD};
 use crate::agent::state::operation_records::Kind;
 use crate::agent::state::releases::definitions::{Definitions, fingerprint};
 use crate::agent::state::releases::target::{Target, present};
-use crate::agent::state::releases::{self, Body, Cause, Release, Undo, held, passes};
+use crate::agent::state::releases::{self, Body, Cause, Release, Undo, held, origins, passes};
 use crate::agent::state::{restore_points, updates};
 use crate::api::{ApiError, ErrorCode};
 
@@ -88,6 +88,9 @@ impl Draft {
             Box::pin(self.apply_unrecorded(cx, op)).await?;
         } else if self.is_change(&view) {
             let body = self.body(&view).encode()?;
+            committed.warnings.extend(self.superseded(&view).iter().map(|(key, service)| {
+                format!("service {} is removed: it was the project's service {key}", service.name)
+            }));
             if matches!(op.kind(), Kind::Deploy | Kind::Down) {
                 op.step("release").await?;
             }
@@ -134,6 +137,7 @@ impl Draft {
         comparable(&self.present) != comparable(&self.wanted)
             || view.project(project).is_none()
             || !self.dismissals(view).is_empty()
+            || !self.superseded(view).is_empty()
             || releases::rivals(&releases::whole(view, project)).next().is_some()
             || (self.has_new_data && self.held != held(view, project))
     }
@@ -148,6 +152,7 @@ impl Draft {
         if let Some(parent) = Target::read(view, project) {
             body.removed.extend(parent.surplus(view).iter().map(|spec| spec.id));
         }
+        body.removed.extend(self.superseded(view).iter().map(|(_, service)| service.id));
         body.removed.retain(|id| !self.wanted.has(*id));
         // What the project adopts is replaced too.
         let mut adopted = self.wanted.clone();
@@ -165,6 +170,18 @@ impl Draft {
         body.has_new_data = self.has_new_data;
         body.changes = history::summary(&self.present, &self.wanted);
         body
+    }
+
+    /// The renamed services that it removes or defines again, each with its name in the file.
+    fn superseded(&self, view: &MapView) -> Vec<(Name, ServiceSpec)> {
+        let project = &self.wanted.project;
+        let mut renamed = origins::renamed(view, &project.name);
+        renamed.retain(|(key, service)| {
+            let name = project.services.get(key);
+            let is_redefined = name.is_some_and(|name| self.redefined.contains(name));
+            !self.wanted.has(service.id) && (self.cause == Cause::Down || is_redefined)
+        });
+        renamed
     }
 
     fn dismissals(&self, view: &MapView) -> Vec<Edit> {

@@ -5,8 +5,8 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 
-use super::definitions::{Definitions, essence, owns};
-use super::{Body, Release, passes, rivals, whole};
+use super::definitions::{Definitions, essence};
+use super::{Body, Release, origins, passes, rivals, whole};
 use crate::agent::state::lifecycle::{self, Phase};
 use crate::agent::state::updates;
 
@@ -71,12 +71,11 @@ impl Target {
         Some(Self { release, body, strays })
     }
 
-    /// The services that have yet to be removed. One that another project claims is left to that.
+    /// The services that have yet to be removed. One that may be another project's is left to that.
     pub(crate) fn surplus(&self, view: &MapView) -> Vec<ServiceSpec> {
         let wanted = &self.body.definitions;
-        let is_foreign = |service: &ServiceSpec| {
-            view.projects().any(|other| other.name != wanted.project.name && owns(other, service))
-        };
+        let is_foreign =
+            |service: &ServiceSpec| origins::is_foreign(view, &wanted.project.name, service);
         let found = self.body.removed.iter().filter_map(|id| view.service(id));
         let found = found.filter(|service| !wanted.has(service.id) && !is_foreign(service));
         found.map(|service| service.written()).collect()

@@ -146,9 +146,8 @@ fn fit_services(
     for Service { spec, .. } in wanted.services.values_mut() {
         let name = spec.name.clone();
         let old = old_of(&name);
-        let is_taken = view.service_named(&name).is_some()
-            || view.projects().any(|other| other.name != *project && owns(other, spec));
-        if old.is_none() && is_taken {
+        let is_taken = old.is_none() && view.service_named(&name).is_some();
+        if is_taken || view.projects().any(|other| other.name != *project && owns(other, spec)) {
             return Err(format!("another application has a service {name}"));
         }
         let released = spec.clone();

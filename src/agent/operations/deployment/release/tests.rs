@@ -366,6 +366,88 @@ async fn a_service_that_exists_twice_on_one_volume_is_to_be_removed_and_not_rena
     }
 }
 
+/// After a `down`, another project takes the name `db`, and so does the project on an isolated node.
+async fn with_contested_name() -> (TestCluster, [usize; 3]) {
+    let cluster = start(3, &["db"]).await;
+    let [master, apart, third] = roles(&cluster);
+    cluster.touch("db", "/data", "table");
+    down(&cluster.nodes[master], false).await;
+    cluster.converge().await;
+    cluster.isolate(apart).await;
+    let mut other = request("services: {db: {image: app, expose: [1]}}");
+    other.project.name = name("other");
+    cluster.nodes[master].api.release_project(other, None).await.unwrap();
+    deploy(&cluster.nodes[apart], "2", &["db"]).await;
+    (cluster, [master, apart, third])
+}
+
+#[tokio::test]
+async fn a_service_with_a_name_from_each_side_of_a_partition_runs_once() {
+    let (cluster, [master, ..]) = with_contested_name().await;
+    let node = &cluster.nodes[master];
+    deploy(node, "3", &["db"]).await;
+    let volume = cluster.running("test-db").await.1.volume;
+    cluster.heal().await;
+    assert_eq!(node.cx.services_of(volume).len(), 2);
+    for _ in 0..200 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert_eq!(node.cx.instances_of(volume).len(), 1);
+    }
+    until_versions(node, "test-db=3").await;
+}
+
+#[tokio::test]
+async fn down_removes_a_service_whose_name_another_project_has_won() {
+    let (cluster, [master, ..]) = with_contested_name().await;
+    let node = &cluster.nodes[master];
+    let foreign = node.service("db");
+    cluster.heal().await;
+    assert!(versions(node).ends_with("=2"), "{}", versions(node));
+    let refusal = roll_back(node, |request| request.to = Some(1)).await.unwrap_err();
+    assert!(refusal.message.contains("another application has a service db"), "{refusal}");
+    down(node, false).await;
+    assert_eq!((versions(node), node.service("db")), (String::new(), foreign));
+    deploy(node, "3", &["db"]).await;
+    cluster.settle().await;
+    assert_eq!(cluster.files("test-db", "/data"), ["table"]);
+}
+
+#[tokio::test]
+async fn down_does_not_give_a_contested_volume_to_the_other_project() {
+    let cluster = TestCluster::with_containers(2).await;
+    let node = &cluster.nodes[0];
+    cluster.isolate(1).await;
+    deploy(node, "first", &["db"]).await;
+    cluster.running("db").await;
+    cluster.touch("db", "/data", "table");
+    let mut other = request(&file("second", &["db"]));
+    other.project.name = name("other");
+    cluster.nodes[1].api.release_project(other, None).await.unwrap();
+    cluster.heal().await;
+
+    down(node, false).await;
+    assert_eq!(versions(node), "db=second");
+    node.api.down(DownRequest { project: name("other"), volumes: true }).await.unwrap();
+    assert_eq!(node.volume("data").policy.trash, None);
+    deploy(node, "first", &["db"]).await;
+    cluster.running("db").await;
+    assert_eq!(cluster.files("db", "/data"), ["table"]);
+}
+
+#[tokio::test]
+async fn a_deployment_replaces_a_renamed_service_of_a_shared_volume() {
+    let cluster = start(1, &["db", "db2"]).await;
+    let node = &cluster.nodes[0];
+    cluster.touch("db", "/data", "table");
+    let rename = MapRequest::Rename { record: "service/db".to_owned(), name: name("other") };
+    node.api.map(rename).await.unwrap();
+    let reply = format!("{:?}", deploy(node, "2", &["db", "db2"]).await);
+    assert!(reply.contains("service other is removed"), "{reply}");
+    until_versions(node, "db2=2 db=2").await;
+    cluster.settle().await;
+    assert_eq!(cluster.files("db", "/data"), ["table"]);
+}
+
 #[tokio::test]
 async fn a_failed_update_stays_rolled_back_and_the_history_says_so() {
     let cluster = start(2, &["db", "web"]).await;
