@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker_base::VolumeId;
+use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ServiceSpec};
 
@@ -12,7 +12,7 @@ use crate::agent::finding::{Finding, Kind};
 use crate::agent::model::Decode as _;
 use crate::agent::state::pairs::{Pair, is_unelected};
 use crate::agent::state::{ensembles, updates};
-use crate::api::{ServiceState, Status, VolumeState, VolumeStatus};
+use crate::api::{Availability, ServiceState, Status, VolumeState, VolumeStatus};
 use crate::manifest::recognition::needs_majority;
 
 pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
@@ -160,7 +160,7 @@ fn risk(
         .filter_map(|it| zone_of(it.store))
         .collect();
     let mut counts = BTreeMap::<_, usize>::new();
-    for node in up {
+    for &node in &up {
         let domains = zone_of(node)
             .filter(|_| zones.len() >= 3)
             .into_iter()
@@ -172,8 +172,22 @@ fn risk(
         "the loss of {domain} would leave {name} with {} of its {size} members",
         count - there
     );
-    let command = (there > 1).then(|| "flocker rebalance".to_owned());
+    let command = (there > 1).then(|| how_to_spread(cx, status, &up));
     Some(Finding::warning(id, text).transient().command(command))
+}
+
+/// A rebalancing moves no member to a cordoned or drained node.
+fn how_to_spread(cx: &Context, status: &Status, occupied: &[StoreId]) -> String {
+    let usable = status.nodes.iter().filter(|node| {
+        !node.witness && node.availability != Availability::Retired && cx.is_live(node.store)
+    });
+    let free = usable.filter(|node| !occupied.contains(&node.store));
+    match free.max_by_key(|node| node.availability.is_active()) {
+        Some(node) if !node.availability.is_active() => {
+            format!("flocker node undrain {}", node.name)
+        }
+        _ => "flocker rebalance".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -181,6 +195,18 @@ mod tests {
     use super::*;
     use crate::agent::wiring::testing::TestCluster;
     use crate::api::Operations as _;
+
+    #[tokio::test]
+    async fn a_drained_node_is_to_be_undrained_if_no_other_can_take_a_member() {
+        let cluster = TestCluster::start(3).await;
+        let node = &cluster.nodes[0];
+        let mut status = node.api.status().await.unwrap();
+        status.nodes.sort_by_key(|own| !own.is_self);
+        status.nodes[0].availability = Availability::Drained;
+        let others = [status.nodes[1].store, status.nodes[2].store];
+        assert_eq!(how_to_spread(&node.cx, &status, &others), "flocker node undrain node-1");
+        assert_eq!(how_to_spread(&node.cx, &status, &others[..1]), "flocker rebalance");
+    }
 
     #[tokio::test]
     async fn members_count_as_down_when_their_node_is_and_not_when_its_report_is_late() {
