@@ -212,6 +212,7 @@ async fn send(
     amendment: &Amendment,
     starts: Option<u64>,
 ) -> Result<(), NotMade> {
+    let is_trashed = || cx.map_view().volume(&volume).is_some_and(|own| own.policy.trash.is_some());
     match place_of(cx, volume) {
         Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
@@ -220,6 +221,9 @@ async fn send(
             if is_removed(&cx.map_view(), master) && removes_or_restores(amendment) =>
         {
             make(cx, amendment.clone())
+        }
+        Place::There(master) if is_removed(&cx.map_view(), master) && is_trashed() => {
+            Err(NotMade::Refused("the volume and its master were removed".to_owned()))
         }
         Place::There(master) if !cx.is_live(master) => {
             let why = format!("its master {} is not responding", cx.name_of(master));

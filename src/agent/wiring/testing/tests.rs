@@ -1,10 +1,11 @@
 //! Nodes that join or are removed, and records that two nodes write at once.
 
 use flocker_base::ServiceId;
-use flocker_gossip::map::{Edit, NodeChange};
+use flocker_gossip::map::{Amendment, Edit, NodeChange};
 use flocker_gossip::model::Removal;
 
 use super::*;
+use crate::agent::volume::pending_edits;
 use crate::api::{DownRequest, Operations as _, ProblemKind, VolumeRequest};
 
 async fn has_problem(node: &TestNode, kind: ProblemKind) -> bool {
@@ -39,10 +40,15 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
     let node = others[0];
     eventually("the removals meet", async || node.cx.map_view().conflicts().next().map(drop)).await;
     assert!(!has_problem(node, ProblemKind::FieldConflict).await);
+    let volume = node.volume("data");
+    let rename = Amendment::change(&volume, &VolumeSpec { name: name("new"), ..volume.clone() });
+    pending_edits::amend(&node.cx, volume.id, rename).await.unwrap();
 
     node.api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
     assert!(node.cx.map_view().volume_named(&name("data")).is_none());
     assert!(!has_problem(node, ProblemKind::NoMaster).await);
+    let refusal = async || node.cx.map_view().pending().find_map(|(_, edit)| edit.refused.clone());
+    assert!(eventually("the edit is rejected", refusal).await.contains("were removed"));
 
     let undelete = VolumeRequest::Undelete { volume: "data".parse().unwrap(), name: None };
     node.api.volume(undelete, tokio::sync::mpsc::channel(1).0).await.unwrap();
