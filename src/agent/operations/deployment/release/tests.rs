@@ -387,12 +387,14 @@ async fn a_service_with_a_name_from_each_side_of_a_partition_runs_once() {
     let node = &cluster.nodes[master];
     deploy(node, "3", &["db"]).await;
     let volume = cluster.running("test-db").await.1.volume;
+    cluster.stop_task("releases");
     cluster.heal().await;
     assert_eq!(node.cx.services_of(volume).len(), 2);
     for _ in 0..200 {
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert_eq!(node.cx.instances_of(volume).len(), 1);
     }
+    converge::run(&node.cx, &name("test"), false).await.unwrap();
     until_versions(node, "test-db=3").await;
 }
 
