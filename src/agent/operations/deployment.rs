@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod image_pins;
 pub(crate) mod late_members;
 pub(crate) mod node_checks;
+mod project_changes;
 pub(crate) mod project_clones;
 pub(crate) mod project_files;
 pub(crate) mod project_images;

@@ -13,11 +13,12 @@ use tokio::sync::mpsc;
 use super::services;
 use crate::agent::context::operation::{self, Operation};
 use crate::agent::context::{Context, barrier};
-use crate::agent::deploy::project::unit;
 use crate::agent::model::Decode as _;
 use crate::agent::state::docker_stops::is_marked;
 use crate::agent::state::lifecycle::{Phase, named, schedule};
 use crate::agent::state::operation_records::{Kind, Subject};
+use crate::agent::state::releases::definitions::owns;
+use crate::agent::state::releases::origins;
 use crate::agent::volume::pending_edits;
 use crate::api::{ApiError, ErrorCode, Progress, ServiceState};
 use crate::transfer::lifecycle::{self, Batch, Definitions, Lifecycle, MAX_REQUESTS, Verb};
@@ -134,7 +135,11 @@ fn of_project(cx: &Context, request: &Lifecycle) -> Result<Definitions, ApiError
     let record = view.project(project);
     let record =
         record.ok_or_else(|| ApiError::not_found(format!("there is no project {project}")))?;
-    let all = definitions(cx, |spec| record.spec.services.values().any(|own| own == unit(spec)));
+    let renamed = origins::renamed(&view, project);
+    let all = definitions(cx, |spec| {
+        owns(record, spec) && !origins::belongs_to_rival(&view, project, spec)
+            || renamed.iter().any(|(_, own)| own.id == spec.id)
+    });
     if let Some(unknown) = services.iter().find(|name| !all.contains_key(*name)) {
         return Err(ApiError::not_found(format!("project {project} has no service {unknown}")));
     }

@@ -14,6 +14,7 @@ use serde_json::Value;
 pub(crate) mod own;
 
 use super::annotations::{OPERATION, OPERATION_VERDICT};
+use super::releases::origins::belongs_to_rival;
 use crate::agent::deploy::project::{set_of, unit};
 
 /// How often agents resume one operation.
@@ -51,7 +52,10 @@ impl Subject {
     pub(crate) fn of_service(view: &MapView, service: &Name) -> Self {
         let spec = view.service_named(service).map(|listed| &listed.spec);
         let name = spec.map_or(service, unit);
-        let owner = view.projects().find(|listed| listed.services.values().any(|own| own == name));
+        let owner = view.projects().find(|listed| {
+            listed.services.values().any(|own| own == name)
+                && spec.is_none_or(|spec| !belongs_to_rival(view, &listed.name, spec))
+        });
         match (owner, spec.and_then(|spec| view.volume(&spec.volume_id()?))) {
             (Some(owner), _) => Self::Project(owner.spec.name.clone()),
             (None, Some(volume)) => Self::of_volume(view, &volume.spec.name),

@@ -11,7 +11,8 @@ use flocker_gossip::model::{ProjectSpec, ProjectVolume, ServiceSpec, VolumeSpec}
 use tokio::sync::mpsc;
 
 use super::converge;
-use super::projects::{list, made, mesh, write};
+use super::project_changes::made;
+use super::projects::{list, mesh, write};
 use super::release::{Draft, after_change};
 use crate::agent::context::Context;
 use crate::agent::context::lookup::require_member;
@@ -77,7 +78,7 @@ pub(crate) async fn remove_in(
     let renamed = origins::renamed(&view, &record.name);
     let is_own = |service: &&ServiceSpec| {
         owns(&record, service) && !origins::is_foreign(&view, &record.name, service)
-            || only.is_none() && renamed.iter().any(|(_, own)| own.id == service.id)
+            || renamed.iter().any(|(_, own)| own.id == service.id)
     };
     let is_chosen = |name: &Name| only.is_none_or(|names| names.contains(name));
     let (services, staying): (Vec<_>, Vec<_>) =

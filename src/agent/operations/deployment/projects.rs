@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
-use flocker_gossip::model::{ProjectSpec, UpdatePolicy};
+use flocker_gossip::model::ProjectSpec;
 
+use super::project_changes::{
+    add_fields, add_mounts, made, mark_changes, other_changes, planned_removal, superseded,
+};
 use super::project_images::{self, inspect};
 use super::project_release::Deployed;
 use super::release::after_change;
-use super::spec_diff::{changes, of_updates};
 use super::{
     bundles, converge, existing, image_pins, node_checks, project_clones, project_files,
     registry_logins, rules,
@@ -27,7 +29,7 @@ use crate::agent::deploy::project::history::History;
 use crate::agent::deploy::project::mounts::MountChange;
 use crate::agent::deploy::project::rules::{prefer_one_region, rules};
 use crate::agent::deploy::project::{
-    self, Images, Mesh, Resolution, Resolved, application, endpoints, set_of, unit,
+    self, Images, Mesh, Resolution, Resolved, application, endpoints, unit,
 };
 use crate::agent::deploy::{mounts_whole, volume_changes};
 use crate::agent::model::Decode as _;
@@ -38,8 +40,7 @@ use crate::agent::state::lifecycle::{named, schedule};
 use crate::agent::state::operation_records::{Kind, Subject};
 use crate::agent::volume::log_directory;
 use crate::api::{
-    ApiError, Change, ChangeKind, ChangedRecord, ClusterNames, DeployReply, ErrorCode, FieldChange,
-    PlanReply, PlannedChange, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
+    ApiError, ClusterNames, ErrorCode, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
     ReleaseReply,
 };
 use crate::manifest::Deployment;
@@ -343,6 +344,7 @@ async fn deploy_with(
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
         reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
+        reply.changes.extend(superseded(&cx.map_view(), &record, &services));
         add_mounts(&mut reply, mounts);
         notes.extend(project::differences::notes(&deployment.services));
         notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));
@@ -364,86 +366,6 @@ async fn deploy_with(
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
 }
 
-/// Corrects the lines of cloned volumes, and of services with [`other_changes`].
-fn mark_changes(
-    reply: &mut DeployReply,
-    others: &BTreeMap<String, Vec<FieldChange>>,
-    cloned: &[String],
-) {
-    for change in &mut reply.changes {
-        match change.record {
-            ChangedRecord::Service if others.contains_key(&change.name) => {
-                change.change = ChangeKind::Changed;
-            }
-            ChangedRecord::Volume if cloned.contains(&change.name) => {
-                change.change = ChangeKind::Created;
-            }
-            _ => {}
-        }
-    }
-}
-
-fn planned_removal(service: &Name) -> PlannedChange {
-    PlannedChange {
-        record: ChangedRecord::Service,
-        name: service.to_string(),
-        change: ChangeKind::Removed,
-        fields: Vec::new(),
-    }
-}
-
-/// For each deployed service, the changes to settings that are stored outside its definition.
-fn other_changes(
-    cx: &Context,
-    policies: &BTreeMap<Name, UpdatePolicy>,
-    networks: &BTreeMap<String, FieldChange>,
-) -> BTreeMap<String, Vec<FieldChange>> {
-    let view = cx.map_view();
-    let mut found = BTreeMap::new();
-    for (name, policy) in policies {
-        for service in named(&view, name) {
-            let before = of_updates(state::updates::policy(&view, service.id));
-            let mut fields = changes(&before, &of_updates(*policy));
-            fields.extend(networks.get(name.as_str()).cloned());
-            found.insert(service.name.to_string(), fields);
-        }
-    }
-    found.retain(|_, fields| !fields.is_empty());
-    found
-}
-
-fn add_fields(plan: &mut PlanReply, mut others: BTreeMap<String, Vec<FieldChange>>) {
-    for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
-        if let Some(fields) = others.remove(&change.name)
-            && change.change != ChangeKind::Removed
-        {
-            change.change = ChangeKind::Changed;
-            change.fields.extend(fields);
-        }
-    }
-}
-
-/// Gives the plan of each service a line for each of its mounts whose data changes.
-fn add_mounts(plan: &mut PlanReply, mounts: &[MountChange]) {
-    for change in plan.changes.iter_mut().filter(|change| change.record == ChangedRecord::Service) {
-        let Ok(name) = Name::new(change.name.as_str()) else { continue };
-        let is_set = mounts.iter().all(|mount| mount.service != name);
-        let service = set_of(&name).filter(|_| is_set).unwrap_or(name);
-        for mount in mounts.iter().filter(|mount| mount.service == service) {
-            let after = match &mount.after {
-                Some((volume, content)) => format!("{volume}, {content}"),
-                None => "left behind".to_owned(),
-            };
-            let field = format!("data at {}", mount.target);
-            change.fields.push(FieldChange {
-                field,
-                before: mount.before.clone(),
-                after: Some(after),
-            });
-        }
-    }
-}
-
 /// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.
 pub(super) fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
     let view = cx.map_view();
@@ -463,10 +385,6 @@ pub(super) fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), Ap
         }
     }
     Ok(())
-}
-
-pub(super) fn made(PlannedChange { record, name, change, .. }: PlannedChange) -> Change {
-    Change { record, name, change }
 }
 
 /// Writes a project's record if it differs, and with it the history of a deployment.

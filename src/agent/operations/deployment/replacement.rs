@@ -21,8 +21,8 @@ use crate::agent::operations::{lifecycle, services};
 use crate::agent::state::annotations::RELEASE_HELD;
 use crate::agent::state::operation_records::Subject;
 use crate::agent::state::releases::definitions::{Definitions, Secret, Service};
-use crate::agent::state::releases::{Cause, held};
-use crate::api::{ApiError, Progress};
+use crate::agent::state::releases::{Cause, held, origins};
+use crate::api::{ApiError, ErrorCode, Progress};
 use crate::manifest::route::rules::is_extended;
 
 /// A project from a backup, with this cluster's ids.
@@ -57,13 +57,24 @@ impl Restored {
     }
 }
 
-/// Refuses definitions that are too large for a release, or whose routes a node cannot serve.
+/// Refuses definitions that are too large for a release, whose routes a node cannot serve, or whose names are taken.
 pub(crate) fn check(cx: &Context, restored: &Restored) -> Result<(), ApiError> {
     let view = cx.map_view();
     if restored.routes.iter().any(|route| is_extended(&route.key)) {
         route_rules::require_support(cx)?;
     }
+    check_names(&view, &restored.project.name)?;
     restored.draft(&view).body(&view).encode().map(drop)
+}
+
+/// Services are stopped and replaced by name, so no name of the project may lead to another's service.
+fn check_names(view: &MapView, project: &Name) -> Result<(), ApiError> {
+    let found = Definitions::read(view, project);
+    let lost = found.specs().find(|spec| origins::belongs_to_rival(view, project, spec));
+    lost.map_or(Ok(()), |ServiceSpec { name, .. }| {
+        Err(ApiError::new(ErrorCode::Busy, format!("another application has a service {name}"))
+            .hint(format!("run flocker down -p {project}, and deploy it again")))
+    })
 }
 
 /// Stops all services of a project, and remembers which ran. It can be repeated.
@@ -73,6 +84,7 @@ pub(crate) async fn stop(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
     converge::before_release(cx, project).await;
+    check_names(&cx.map_view(), project)?;
     record_present(cx, project)?;
     let view = cx.map_view();
     let found = Definitions::read(&view, project);

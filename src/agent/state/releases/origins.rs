@@ -85,6 +85,12 @@ pub(crate) fn is_foreign(view: &MapView, project: &Name, service: &ServiceSpec) 
     rivals.any(|rival| has(&rival.name) || !has(project))
 }
 
+/// Whether the releases show that a service is another project's. Unlike [`is_foreign`], it is false in doubt.
+pub(crate) fn belongs_to_rival(view: &MapView, project: &Name, service: &ServiceSpec) -> bool {
+    let mut rivals = view.projects().filter(|other| other.name != *project && owns(other, service));
+    rivals.any(|rival| !is_foreign(view, &rival.name, service))
+}
+
 /// Whether the first project's releases have a volume, and the second's do not.
 pub(crate) fn has_volume_alone(view: &MapView, projects: [&Name; 2], volume: VolumeId) -> bool {
     let has = |project| {

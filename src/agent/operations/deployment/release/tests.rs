@@ -4,7 +4,9 @@ use tokio::sync::mpsc;
 
 use super::super::{project_rollback, replacement};
 use super::*;
+use crate::agent::operations::{control, lifecycle};
 use crate::agent::state::annotations::{RELEASE, RELEASE_PART};
+use crate::agent::state::operation_records::Subject;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
     DownRequest, MapRequest, Operations as _, Problem, ProblemKind, ProjectHistory, ProjectRequest,
@@ -13,6 +15,7 @@ use crate::api::{
 use crate::manifest::loader::{self, Loaded, Options};
 use crate::manifest::{SecretSource, SecretValue};
 use crate::transfer::backup::Policy;
+use crate::transfer::lifecycle::{Lifecycle, Verb};
 use crate::transfer::releases::{Rollback, RolledBack};
 
 /// Each service has this version in `V`. Those whose names begin with `db` have a volume.
@@ -415,6 +418,36 @@ async fn down_removes_a_service_whose_name_another_project_has_won() {
 }
 
 #[tokio::test]
+async fn a_stop_leaves_the_service_of_the_project_that_has_won_its_name() {
+    let (cluster, [master, ..]) = with_contested_name().await;
+    let node = &cluster.nodes[master];
+    cluster.heal().await;
+    let progress = mpsc::channel(1).0;
+    let refusal = replacement::stop(&node.cx, &name("test"), &progress).await.unwrap_err();
+    assert!(refusal.message.contains("another application has a service db"), "{refusal}");
+
+    let request =
+        Lifecycle { project: name("test"), verb: Verb::Stop, services: vec![], timeout_ms: None };
+    let op = lifecycle::begin(&node.cx, &request).await.unwrap();
+    let result = lifecycle::run(&node.cx, &op, &request, progress).await;
+    let [stopped] = &op.end(result).await.unwrap()[..] else { panic!("expected one service") };
+    assert_eq!(node.service(stopped.as_str()).environment["V"], "2");
+    assert!(node.service(stopped.as_str()).stopped && !node.service("db").stopped);
+}
+
+#[tokio::test]
+async fn the_removal_of_the_last_named_service_leaves_a_renamed_one() {
+    let cluster = start(1, &["db", "web"]).await;
+    let node = &cluster.nodes[0];
+    let rename = MapRequest::Rename { record: "service/db".to_owned(), name: name("other") };
+    node.api.map(rename).await.unwrap();
+    let remove = crate::transfer::control::Change::Remove { volumes: true };
+    Box::pin(control::run(&node.cx, name("test"), &[name("web")], remove)).await.unwrap();
+    cluster.settle().await;
+    assert_eq!(versions(node), "other=1");
+}
+
+#[tokio::test]
 async fn down_does_not_give_a_contested_volume_to_the_other_project() {
     let cluster = TestCluster::with_containers(2).await;
     let node = &cluster.nodes[0];
@@ -426,6 +459,8 @@ async fn down_does_not_give_a_contested_volume_to_the_other_project() {
     other.project.name = name("other");
     cluster.nodes[1].api.release_project(other, None).await.unwrap();
     cluster.heal().await;
+    let subject = Subject::of_service(&node.cx.map_view(), &name("db"));
+    assert_eq!(subject, Subject::Project(name("test")));
 
     down(node, false).await;
     assert_eq!(versions(node), "db=second");
@@ -443,6 +478,9 @@ async fn a_deployment_replaces_a_renamed_service_of_a_shared_volume() {
     cluster.touch("db", "/data", "table");
     let rename = MapRequest::Rename { record: "service/db".to_owned(), name: name("other") };
     node.api.map(rename).await.unwrap();
+    let plan = ProjectRequest { plan: true, ..request(&file("2", &["db", "db2"])) };
+    let plan = format!("{:?}", node.api.release_project(plan, None).await.unwrap());
+    assert!(plan.contains(r#"name: "other", change: Removed"#), "{plan}");
     let reply = format!("{:?}", deploy(node, "2", &["db", "db2"]).await);
     assert!(reply.contains("service other is removed"), "{reply}");
     until_versions(node, "db2=2 db=2").await;
