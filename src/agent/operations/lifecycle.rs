@@ -135,11 +135,16 @@ fn of_project(cx: &Context, request: &Lifecycle) -> Result<Definitions, ApiError
     let record = view.project(project);
     let record =
         record.ok_or_else(|| ApiError::not_found(format!("there is no project {project}")))?;
-    let renamed = origins::renamed(&view, project);
-    let all = definitions(cx, |spec| {
-        owns(record, spec) && !origins::belongs_to_rival(&view, project, spec)
-            || renamed.iter().any(|(_, own)| own.id == spec.id)
+    let is_own =
+        |spec: &ServiceSpec| owns(record, spec) && !origins::belongs_to_rival(&view, project, spec);
+    let mut renamed = origins::renamed(&view, project);
+    // A duplicate cannot start beside the service that has kept the name.
+    renamed.retain(|(key, _)| {
+        let mut holders = record.services.get(key).into_iter().flat_map(|name| named(&view, name));
+        request.verb == Verb::Stop || !holders.any(is_own)
     });
+    let all =
+        definitions(cx, |spec| is_own(spec) || renamed.iter().any(|(_, own)| own.id == spec.id));
     if let Some(unknown) = services.iter().find(|name| !all.contains_key(*name)) {
         return Err(ApiError::not_found(format!("project {project} has no service {unknown}")));
     }

@@ -37,17 +37,18 @@ pub(super) fn mark_changes(
     }
 }
 
-/// The removals of the renamed services that are about to be defined again.
-pub(super) fn superseded(
-    view: &MapView,
-    record: &ProjectSpec,
-    deployed: &BTreeMap<Name, Name>,
-) -> Vec<PlannedChange> {
-    let mut renamed = origins::renamed(view, &record.name);
-    renamed.retain(|(key, old)| {
-        old.member.is_none() && deployed.contains_key(key) && !owns(record, old)
-    });
-    renamed.iter().map(|(_, old)| planned_removal(&old.name)).collect()
+/// Adds the removals of the renamed services that the plan defines again.
+pub(super) fn add_superseded(plan: &mut PlanReply, view: &MapView, record: &ProjectSpec) {
+    for (key, old) in origins::renamed(view, &record.name) {
+        let is_redefined = plan.changes.iter().any(|change| {
+            change.record == ChangedRecord::Service
+                && change.change != ChangeKind::Removed
+                && record.services.get(&key).is_some_and(|name| name.as_str() == change.name)
+        });
+        if is_redefined && !owns(record, &old) {
+            plan.changes.push(planned_removal(&old.name));
+        }
+    }
 }
 
 pub(super) fn planned_removal(service: &Name) -> PlannedChange {

@@ -49,6 +49,9 @@ pub(crate) async fn run(
 ) -> Result<RolledBack, ApiError> {
     let project = &request.project;
     catch_up(cx).await;
+    if request.data {
+        replacement::check_names(&cx.map_view(), project)?;
+    }
     let mut report = Box::pin(Plan::new(&cx.map_view(), &request)?.check(cx)).await?;
     if request.is_plan {
         return Ok(report);

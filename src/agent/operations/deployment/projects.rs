@@ -10,7 +10,7 @@ use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::ProjectSpec;
 
 use super::project_changes::{
-    add_fields, add_mounts, made, mark_changes, other_changes, planned_removal, superseded,
+    add_fields, add_mounts, add_superseded, made, mark_changes, other_changes, planned_removal,
 };
 use super::project_images::{self, inspect};
 use super::project_release::Deployed;
@@ -344,7 +344,7 @@ async fn deploy_with(
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
         reply.changes.extend(orphans.iter().map(|it| planned_removal(&it.name)));
-        reply.changes.extend(superseded(&cx.map_view(), &record, &services));
+        add_superseded(&mut reply, &cx.map_view(), &record);
         add_mounts(&mut reply, mounts);
         notes.extend(project::differences::notes(&deployment.services));
         notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));

@@ -68,7 +68,7 @@ pub(crate) fn check(cx: &Context, restored: &Restored) -> Result<(), ApiError> {
 }
 
 /// Services are stopped and replaced by name, so no name of the project may lead to another's service.
-fn check_names(view: &MapView, project: &Name) -> Result<(), ApiError> {
+pub(super) fn check_names(view: &MapView, project: &Name) -> Result<(), ApiError> {
     let found = Definitions::read(view, project);
     let lost = found.specs().find(|spec| origins::belongs_to_rival(view, project, spec));
     lost.map_or(Ok(()), |ServiceSpec { name, .. }| {

@@ -93,6 +93,13 @@ async fn down(node: &TestNode, volumes: bool) {
     node.api.down(DownRequest { project: name("test"), volumes }).await.unwrap();
 }
 
+async fn apply_verb(node: &TestNode, verb: Verb) -> Vec<Name> {
+    let request = Lifecycle { project: name("test"), verb, services: vec![], timeout_ms: None };
+    let op = lifecycle::begin(&node.cx, &request).await.unwrap();
+    let result = lifecycle::run(&node.cx, &op, &request, mpsc::channel(1).0).await;
+    op.end(result).await.unwrap()
+}
+
 async fn roll_back(
     node: &TestNode,
     change: impl FnOnce(&mut Rollback),
@@ -426,13 +433,25 @@ async fn a_stop_leaves_the_service_of_the_project_that_has_won_its_name() {
     let refusal = replacement::stop(&node.cx, &name("test"), &progress).await.unwrap_err();
     assert!(refusal.message.contains("another application has a service db"), "{refusal}");
 
-    let request =
-        Lifecycle { project: name("test"), verb: Verb::Stop, services: vec![], timeout_ms: None };
-    let op = lifecycle::begin(&node.cx, &request).await.unwrap();
-    let result = lifecycle::run(&node.cx, &op, &request, progress).await;
-    let [stopped] = &op.end(result).await.unwrap()[..] else { panic!("expected one service") };
+    let early = roll_back(node, |request| (request.data, request.is_plan) = (true, true)).await;
+    assert_eq!(early.unwrap_err().hint, refusal.hint);
+
+    let [stopped] = &apply_verb(node, Verb::Stop).await[..] else { panic!("expected one service") };
     assert_eq!(node.service(stopped.as_str()).environment["V"], "2");
     assert!(node.service(stopped.as_str()).stopped && !node.service("db").stopped);
+}
+
+#[tokio::test]
+async fn a_duplicate_stops_with_its_project_and_does_not_start_with_it() {
+    let cluster = TestCluster::with_containers(2).await;
+    cluster.isolate(1).await;
+    for node in &cluster.nodes {
+        deploy(node, "1", &["web"]).await;
+    }
+    cluster.stop_task("releases");
+    cluster.heal().await;
+    assert_eq!(apply_verb(&cluster.nodes[0], Verb::Stop).await.len(), 2);
+    assert_eq!(apply_verb(&cluster.nodes[0], Verb::Start).await, [name("web")]);
 }
 
 #[tokio::test]
