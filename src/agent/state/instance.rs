@@ -107,6 +107,7 @@ pub(crate) struct Life {
     has_been_healthy: bool,
     /// Whether its probes pass, and since when.
     streak: Option<(bool, BootTime)>,
+    last_probe: BootTime,
     /// Since when it has been idle, and its processor time until then.
     idle: Option<(BootTime, Duration)>,
     is_reported_slow: bool,
@@ -121,6 +122,7 @@ impl Life {
             began,
             has_been_healthy,
             streak: None,
+            last_probe: began,
             idle: None,
             is_reported_slow: false,
         }
@@ -219,9 +221,10 @@ impl Life {
             .then_some(Command::Report(why))
     }
 
-    /// For how long probes have had this outcome.
+    /// For how long probes have had this outcome, without a gap between them.
     fn extend_streak(&mut self, now: BootTime, passes: bool) -> Duration {
-        self.streak.take_if(|(passed, _)| *passed != passes);
+        let gap = now.saturating_since(std::mem::replace(&mut self.last_probe, now));
+        self.streak.take_if(|(passed, _)| *passed != passes || gap >= limits::PROBE_GAP);
         now.saturating_since(self.streak.get_or_insert((passes, now)).1)
     }
 

@@ -66,6 +66,9 @@ pub(crate) const START_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const UPDATE_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval for a healthy instance that has nothing to probe.
 pub(crate) const IDLE_INTERVAL: Duration = seconds(5);
+/// Probes this far apart show that the agent was paused. The instance may have been healthy in between, and a
+/// probe that spans the pause times out whatever its state.
+pub(crate) const PROBE_GAP: Duration = seconds(10);
 /// How long connections to an open port wait for a check that has passed in an earlier start.
 pub(crate) const CHECK_HOLD: Duration = seconds(25);
 /// An instance that is not ready after this long is reported.

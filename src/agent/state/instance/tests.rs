@@ -159,10 +159,23 @@ fn nothing_is_restarted_without_docker_or_for_the_time_that_it_was_frozen() {
 fn an_adopted_instance_is_restarted_only_if_it_has_been_healthy() {
     for (has_been_healthy, expected) in [(true, Health::Expired), (false, Health::Starting)] {
         let mut life = Life::new(BootTime::ZERO, has_been_healthy);
-        for millis in [0, 45_000] {
+        for millis in (0..=45_000).step_by(3_000) {
             life.step(BootTime::from_millis(millis), &terms(true, false), silent(true));
         }
         assert_eq!(life.condition.health, expected);
+    }
+}
+
+#[test]
+fn a_pause_of_the_agent_restarts_nothing_and_decides_no_update() {
+    for event in [silent(true), Event::Ready] {
+        let mut life = Life::new(BootTime::ZERO, false);
+        let terms = terms(true, true);
+        life.step(BootTime::ZERO, &terms, Event::Ready);
+        for millis in [3_000, 93_000] {
+            let commands = life.step(BootTime::from_millis(millis), &terms, event.clone());
+            assert_eq!(commands, [], "{event:?} at {millis} ms");
+        }
     }
 }
 
