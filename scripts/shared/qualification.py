@@ -23,7 +23,7 @@ STEP_LIMIT_SECONDS = 12 * 3600
 # There is one virtual machine.
 SHARED_LOCKS = {"server": "virtual-machine", "power_cuts": "virtual-machine"}
 # These say where inputs are. The other variables of the tests can shorten a step, or give it another binary.
-KEPT_VARIABLES = ("FLOCKER_COMPOSE_FILES", "FLOCKER_CLUSTER_FILES", "FLOCKER_RELEASES", "FLOCKER_DEBIAN_MIRROR")
+KEPT_VARIABLES = ("FLOCKER_CASES", "FLOCKER_COMPOSE_FILES", "FLOCKER_CLUSTER_FILES", "FLOCKER_RELEASES", "FLOCKER_DEBIAN_MIRROR")
 DROPPED_PREFIXES = ("FLOCKER_", "NEXTEST_", "PROPTEST_", "FUZZ_", "HOSTS_BIN", "RUSTFLAGS", "CARGO_PROFILE_")
 
 Outcome = Literal["passed", "failed", "skipped", "interrupted"]
