@@ -101,9 +101,11 @@ async fn write(mesh: &Mesh, node: usize, protocol: &str, trusted: &Path) -> Resu
 }
 
 async fn curl(mesh: &Mesh, node: usize, options: &[&str], trusted: &Path) -> Result<String> {
-    let at = format!("{HOST}:443:{}", mesh.nodes()[node].http().ip());
+    // The agent's default HTTPS port depends on its user.
+    let port = if rustix::process::geteuid().is_root() { 443 } else { 8443 };
+    let at = format!("{HOST}:443:{}:{port}", mesh.nodes()[node].http().ip());
     let output = Command::new("curl")
-        .args(["--silent", "--show-error", "--fail", "--max-time", "20", "--resolve", &at])
+        .args(["--silent", "--show-error", "--fail", "--max-time", "20", "--connect-to", &at])
         .arg("--cacert")
         .arg(trusted)
         .args(options)
