@@ -61,6 +61,9 @@ pub(super) fn order_restart(cx: &Context, service: &ServiceSpec, member: &mut Me
             let mut siblings = ensembles::siblings(&view, service).into_iter();
             let primary = siblings.find(|other| cx.network.is_primary(other.id));
             let primary = primary.map(|other| &other.name);
+            // An election may have ended since `member` was read. If its winner restarted first, a
+            // leaving member could be elected, which the restarted one cannot follow.
+            member.is_primary = primary == Some(&service.name);
             wait = wait.or_else(|| shrink.election_wait(primary, &member.others));
         }
     }

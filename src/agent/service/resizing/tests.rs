@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use flocker_base::ServiceId;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::*;
 use crate::agent::routing::primaries::Primary;
+use crate::agent::state::gate::{Facts, Intent, Obstacle, may_disrupt};
+use crate::agent::state::turns::Claim;
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
 use crate::api::{ApiError, Operations as _, ServiceRequest};
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
@@ -151,6 +154,35 @@ async fn a_failed_update_draws_no_advice_to_roll_a_members_data_back() {
     assert!(!error.hint.contains("rollback db-3"), "{}", error.hint);
 }
 
+fn make_primary(cx: &Context, id: ServiceId) {
+    let primary = Primary { id, name: "leader".into(), members: Vec::new(), elected: Some(id) };
+    *locked(&cx.network.primaries) = vec![primary];
+}
+
+#[tokio::test]
+async fn a_member_that_is_elected_while_it_claims_its_turn_goes_last() {
+    let file = |commands| {
+        set(commands)
+            .replace("member-of: db", "member-of: db, primary: {name: leader, test: 'false'}")
+    };
+    let cluster = deployed(&file(&["v1"; 4])).await;
+    deploy(&cluster, &file(&["v2"; 3])).await;
+    let (node, _) = cluster.running("db-1").await;
+    let (cx, service) = (&node.cx, node.service("db-1"));
+    let mut member = eventually("another member waits for the election", async || {
+        let member = turns::consult(cx, &service, Claim::default()).await;
+        member.first(|state| state.is_waiting).map(|_| member)
+    })
+    .await;
+    assert!(!member.is_primary);
+
+    make_primary(cx, service.id);
+    order_restart(cx, &service, &mut member);
+    let facts = Facts { claimant: Some(member), ..Facts::default() };
+    let obstacle = may_disrupt(&facts, Intent::Restart).err();
+    assert_eq!(obstacle, Some(Obstacle::Turn(name("db-1"), Wait::Primary)));
+}
+
 #[tokio::test]
 async fn a_leaving_primary_restarts_once() {
     let cluster = deployed(&set(&["v1"; 4])).await;
@@ -158,8 +190,7 @@ async fn a_leaving_primary_restarts_once() {
     let (node, before) = cluster.running("db-4").await;
     let id = before.service;
     let elect = || {
-        let primary = Primary { id, name: "leader".into(), members: Vec::new(), elected: Some(id) };
-        *locked(&node.cx.network.primaries) = vec![primary];
+        make_primary(&node.cx, id);
         step_down(&node.cx);
         turns::state(&node.cx, id).has_stepped_down
     };
