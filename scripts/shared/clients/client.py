@@ -173,18 +173,26 @@ class ZooKeeper(Database):
         self.call(number, "sync", "/")
         return list(self.call(number, "get_children", "/"))
 
-    def answers(self, member: str) -> str:
+    def answers(self, member: str, command: bytes = b"conf") -> str:
         try:
             with socket.create_connection((member, 2181), timeout=TIMEOUT) as connection:
-                connection.sendall(b"conf")
+                connection.sendall(command)
                 return connection.makefile().read()
         except OSError:
             return ""
 
+    def ask_each(self, members: tuple[str, ...], command: bytes) -> list[str]:
+        with ThreadPoolExecutor(len(members)) as pool:
+            return list(pool.map(lambda member: self.answers(member, command), members))
+
     def sizes(self, *members: str) -> list[str]:
         """The number of servers that each is configured with: 0 during an election, and "-" if it is down."""
-        with ThreadPoolExecutor(len(members)) as pool:
-            return [str(answer.count("\nserver.")) if answer else "-" for answer in pool.map(self.answers, members)]
+        return [str(answer.count("\nserver.")) if answer else "-" for answer in self.ask_each(members, b"conf")]
+
+    def modes(self, *members: str) -> list[str]:
+        """Whether each is the leader or a follower: "looking" during an election, and "-" if it is down."""
+        answers = self.ask_each(members, b"srvr")
+        return [(answer.partition("\nMode: ")[2] or "looking").split()[0] if answer else "-" for answer in answers]
 
 
 def main() -> None:
