@@ -16,6 +16,7 @@ use crate::agent::deploy::project::unit;
 use crate::agent::operations::{revisions, rollout};
 use crate::agent::service::resizing;
 use crate::agent::state::lifecycle::named;
+use crate::agent::state::operation_records::{self, State, Subject};
 use crate::agent::state::releases::definitions::Definitions;
 use crate::agent::state::releases::{self, Cause, ReleaseId};
 use crate::agent::state::updates;
@@ -33,6 +34,23 @@ fn failed_shrink(cx: &Context, project: &Name) -> Option<ApiError> {
         let error = revisions::failed(&view, service)?;
         resizing::shrink(cx, service)?.staying.contains(&service.name).then_some(error)
     })
+}
+
+/// Fails if another command has stopped a service that is awaited. An operation that is still running, such as a
+/// restore, may start it again.
+fn check_not_stopped(view: &MapView, services: &[ServiceSpec]) -> Result<(), ApiError> {
+    let is_stopped = |service: &&ServiceSpec| {
+        !service.stopped && view.service(&service.id).is_some_and(|now| now.stopped)
+    };
+    for ServiceSpec { name, .. } in services.iter().filter(is_stopped) {
+        let subject = Subject::of_service(view, name);
+        let mut records = operation_records::all(view).into_iter().map(|stored| stored.record);
+        if !records.any(|own| own.state == State::Running && own.subject.overlaps(&subject)) {
+            let text = format!("service {name} was stopped by another command");
+            return Err(ApiError::internal(text).hint(format!("flocker service start /{name}")));
+        }
+    }
+    Ok(())
 }
 
 /// Projects, each with the release that it had when the wait began.
@@ -109,6 +127,7 @@ impl Awaited {
         let outcome = loop {
             let outcome = tokio::time::timeout(POLL_INTERVAL, &mut waiting).await;
             self.check(cx)?;
+            check_not_stopped(&cx.map_view(), services)?;
             if let Ok(outcome) = outcome {
                 break outcome;
             }

@@ -292,6 +292,21 @@ async fn a_wait_fails_if_its_release_is_replaced_and_names_stopped_services() {
 }
 
 #[tokio::test]
+async fn a_wait_fails_if_its_service_is_stopped_but_outlasts_a_restart() {
+    let cluster = start(1, &["db"]).await;
+    let node = &cluster.nodes[0];
+    let after_a_second = async |verb| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        apply_verb(node, verb).await
+    };
+    deploy(node, "2", &["db"]).await;
+    tokio::join!(wait(node, "db"), after_a_second(Verb::Restart)).0.unwrap();
+    deploy(node, "3", &["db"]).await;
+    let error = tokio::join!(wait(node, "db"), after_a_second(Verb::Stop)).0.unwrap_err();
+    assert_eq!(error.message, "service db was stopped by another command");
+}
+
+#[tokio::test]
 async fn a_rollback_with_data_undoes_all_attempts_of_a_migration_and_can_be_undone() {
     const REST: &str = "  job: {image: job, depends_on: [db]}\n  \
         web: {image: web, expose: [1], depends_on: {job: {condition: service_completed_successfully}}}";
