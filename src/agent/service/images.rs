@@ -36,6 +36,8 @@ const SPARE_KNOWN_FOR: Duration = Duration::from_secs(12);
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// Within those bounds, the wait is this many times as long as the attempt took.
 const RETRY_RATIO: u32 = 4;
+/// The longest wait while a service on this node needs the image.
+const LONGEST_URGENT_RETRY: Duration = Duration::from_secs(30);
 /// An image keeps its state through this many consecutive errors of Docker.
 const DOCKER_RETRIES: u32 = 3;
 /// A start fails if its image does not arrive in this time.
@@ -109,6 +111,15 @@ impl Schedule {
         self.running.remove(&image);
         self.next.insert(image, next);
     }
+
+    /// Brings the checks of urgent images forward to `latest`.
+    fn expedite(&mut self, latest: BootTime, is_urgent: impl Fn(&str) -> bool) {
+        for (image, next) in &mut self.next {
+            if *next > latest && is_urgent(image) {
+                *next = latest;
+            }
+        }
+    }
 }
 
 async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
@@ -142,6 +153,8 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         locked(&cx.images.failed_pulls).retain(|image, _| is_wanted(image));
         let mut only_spare = spare.clone();
         only_spare.retain(|image, _| !needed.contains_key(image));
+        let is_urgent = |image: &str| !waiting_for(&cx, image).is_empty();
+        needed_schedule.expedite(cx.now() + LONGEST_URGENT_RETRY, is_urgent);
         for (image, volume) in needed_schedule.begin(cx.now(), needed) {
             needed_looks.spawn(look(Arc::clone(&cx), volume, image, KNOWN_FOR));
         }

@@ -57,6 +57,23 @@ fn an_image_that_a_rollback_wants_again_is_checked_at_once() {
     assert!(begins(&mut schedule, "app:1"));
 }
 
+#[test]
+fn a_long_backoff_is_shortened_only_for_an_image_that_a_service_waits_for() {
+    let (mut schedule, now) = (Schedule::default(), BootTime::ZERO);
+    let wanted = BTreeMap::from(["replica", "master"].map(|image| (image.to_owned(), ())));
+    for image in schedule.begin(now, wanted.clone()).into_keys() {
+        schedule.end(image, now + RETRY[1]);
+    }
+    let mut due_at = |now| {
+        schedule.expedite(now + LONGEST_URGENT_RETRY, |image| image == "master");
+        Vec::from_iter(schedule.begin(now, wanted.clone()).into_keys())
+    };
+    assert!(due_at(now).is_empty());
+    assert!(due_at(now + LOOK_EVERY).is_empty());
+    assert_eq!(due_at(now + LONGEST_URGENT_RETRY), ["master"]);
+    assert_eq!(due_at(now + RETRY[1]), ["replica"]);
+}
+
 #[tokio::test]
 async fn an_incomplete_image_is_not_usable_though_it_has_the_pinned_id() {
     let mut cluster = TestCluster::with_containers(1).await;
