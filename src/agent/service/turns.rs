@@ -244,6 +244,15 @@ async fn run(cx: Arc<Context>) {
     }
 }
 
+/// Why an update is given up after a sibling's was rolled back for `cause`. It names the member that failed.
+fn not_tried(sibling: &Name, cause: Option<&str>) -> String {
+    const PREFIX: &str = "it was not tried, because that of";
+    match cause.and_then(|cause| cause.split_once(PREFIX)) {
+        Some((_node, rest)) => format!("{PREFIX}{rest}"),
+        None => format!("{PREFIX} {sibling} failed"),
+    }
+}
+
 async fn try_restart(
     cx: &Context,
     service: &ServiceSpec,
@@ -260,11 +269,10 @@ async fn try_restart(
         && let Some(name) = member
             .first(|it| it.failed.is_some_and(|id| id >= own.update.id || concurrent.contains(&id)))
     {
-        return cx.update_failures.exited(
-            &view,
-            service,
-            &format!("it was not tried, because that of {name} failed"),
-        );
+        let sibling = view.service_named(&name);
+        let cause = sibling.and_then(|sibling| updates::rolled_back(&view, sibling));
+        let why = not_tried(&name, cause.map(|(_, why)| why));
+        return cx.update_failures.exited(&view, service, &why);
     }
     if !is_due {
         return;

@@ -37,6 +37,16 @@ async fn a_failed_update_reaches_one_member_and_is_rolled_back_on_all() {
     eventually("all are rolled back", async || MEMBERS.iter().all(is_back).then_some(())).await;
     cluster.settle().await;
     assert_eq!(starts(&cluster).await.intersection(&before).count(), 2);
+
+    let (node, view) = (&cluster.nodes[0], cluster.nodes[0].cx.map_view());
+    let cause = |member: &str| updates::rolled_back(&view, &node.service(member)).unwrap().1;
+    let tried = MEMBERS.into_iter().find(|member| !cause(member).contains("not tried")).unwrap();
+    for other in MEMBERS.into_iter().filter(|member| *member != tried) {
+        let expected = format!("it was not tried, because that of {tried} failed");
+        assert!(cause(other).ends_with(&expected), "{}", cause(other));
+        // A member that learns of the failure from this one.
+        assert_eq!(not_tried(&node.service(other).name, Some(cause(other))), expected);
+    }
 }
 
 #[tokio::test]
