@@ -31,6 +31,7 @@ use crate::waiting::{LIMIT, Sandbox, exe, is_stopped, now, reap, signal, state_o
 
 mod health;
 mod standby;
+mod terminal;
 
 const IMAGE: &str = "busybox:test";
 const PORT: u16 = 8080;

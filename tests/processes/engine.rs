@@ -329,8 +329,8 @@ async fn a_command_that_the_gate_refuses_never_runs() {
     assert_eq!(std::fs::read_dir(records).expect("lists").count(), 0);
 }
 
-/// What a command says, and how it ended.
-async fn heard(attached: &mut Attached) -> (String, String, Option<Ended>) {
+/// A command's standard output and error, and how it ended.
+pub(crate) async fn heard(attached: &mut Attached) -> (String, String, Option<Ended>) {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     loop {
         match tokio::time::timeout(LIMIT, attached.output.recv()).await.expect("in time") {

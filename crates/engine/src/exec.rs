@@ -9,6 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Words in each direction that wait to be taken.
 pub(super) const QUEUE: usize = 16;
+/// Ctrl-D, which ends the input of a terminal.
+pub(super) const END_OF_INPUT: u8 = 4;
 /// The longest piece of output.
 const PIECE: usize = 32 * 1024;
 /// What the command started and left behind may hold its output open: it is heard for so long after the

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::exec::{container, kill};
 use super::{Place, connect, shim, words};
 use crate::Ended;
-use crate::exec::{Attached, Input, Order, Output, Overrides, QUEUE, Window};
+use crate::exec::{Attached, END_OF_INPUT, Input, Order, Output, Overrides, QUEUE, Window};
 
 /// The engine's side of an [`Attached`].
 pub(crate) struct Console {
@@ -108,7 +108,7 @@ impl Console {
         target: &Target,
         (mut from, to): (shim::Output, shim::Input),
     ) -> bool {
-        let Self { input, output, .. } = self;
+        let Self { terminal, input, output } = self;
         let delivering = async {
             while let Some(piece) = from.next().await {
                 let piece = match piece {
@@ -126,19 +126,25 @@ impl Console {
         tokio::select! {
             is_complete = delivering => is_complete,
             () = output.closed() => false,
-            never = feed(target, to, input) => match never {},
+            never = feed(target, to, input, terminal.is_some()) => match never {},
         }
     }
 }
 
-/// Passes on what is said to the command, for as long as it listens.
+/// Forwards input to the command, for as long as it accepts any.
 async fn feed(
     target: &Target,
     mut input: shim::Input,
     heard: &mut mpsc::Receiver<Input>,
+    has_terminal: bool,
 ) -> Infallible {
     let mut listens = true;
     while let Some(word) = heard.recv().await {
+        let word = match word {
+            // Docker closes a terminal's output together with its input.
+            Input::End if has_terminal => Input::Bytes(vec![END_OF_INPUT].into()),
+            other => other,
+        };
         match word {
             Input::Bytes(bytes) if listens => {
                 let given = async {
@@ -149,7 +155,7 @@ async fn feed(
             }
             Input::Bytes(_) => {}
             Input::End => {
-                // One that has ended wants no more, either.
+                // This fails if the command has already ended.
                 drop(input.shutdown().await);
                 listens = false;
             }

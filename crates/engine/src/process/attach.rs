@@ -18,12 +18,9 @@ use super::exec::{Beside, Ends};
 use super::{Inner, ProcessEngine, Running, docker, start};
 use crate::docker::attach::Console;
 use crate::exec::{
-    Attached, CopyEnd, Input, Order, Output, Overrides, QUEUE, Session, Window, hear,
+    Attached, CopyEnd, END_OF_INPUT, Input, Order, Output, Overrides, QUEUE, Session, Window, hear,
 };
 use crate::{EngineError, launch, log, process_tree};
-
-/// What a terminal's user types to say that there is no more.
-const END_OF_INPUT: u8 = 4;
 
 /// The agent's ends.
 struct Ours {
