@@ -47,7 +47,8 @@ def require(condition: object, failure: str) -> None:
         raise CheckError(failure)
 
 
-def wait_for(attempt: Callable[..., T], *arguments: object) -> T:
+def wait_for(attempt: Callable[..., T], *arguments: object, seconds: float = PATIENCE_SECONDS, interval: float = 0.2) -> T:
+    """Repeats the attempt until it raises no `CheckError`, and returns its result. After `seconds`, raises the last error."""
     began = time.monotonic()
     has_told = False
     while True:
@@ -55,12 +56,12 @@ def wait_for(attempt: Callable[..., T], *arguments: object) -> T:
             return attempt(*arguments)
         except CheckError as error:
             waited = time.monotonic() - began
-            if waited > PATIENCE_SECONDS:
+            if waited > seconds:
                 raise
             if waited > 15 and not has_told:
                 print(f"still waiting: {error}", file=sys.stderr)
                 has_told = True
-        time.sleep(0.2)
+        time.sleep(interval)
 
 
 def in_parallel(action: Callable[[T], object], items: Iterable[T]) -> None:
