@@ -1,5 +1,7 @@
 # shellcheck shell=bash
 # For scripts that run in `hosts --no-agents`: makes three freshly installed machines, and a home directory whose `ssh` reaches them.
+# shellcheck source=scripts/shared/hosts.sh
+. "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
 # A copy, because the machines' own /var and /root may hide the checkout.
 cp -r "$(dirname "${BASH_SOURCE[0]}")"/../../chaos/tests/docker/fixtures/remote/. "$FLOCKER_HOSTS/remote"
 machine=$FLOCKER_HOSTS/remote/machine.sh
@@ -15,13 +17,7 @@ fail() {
 }
 
 # await DESCRIPTION COMMAND...
-await() {
-  local deadline=$((SECONDS + 180))
-  until "${@:2}" >/dev/null 2>&1; do
-    ((SECONDS < deadline)) || fail "timed out waiting for $1"
-    sleep 0.2
-  done
-}
+await() { soon 180 "${@:2}" || fail "timed out waiting for $1"; }
 
 ssh-keygen -q -t ed25519 -N '' -f id
 ssh-keygen -q -t ed25519 -N '' -f host

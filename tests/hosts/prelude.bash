@@ -2,6 +2,9 @@
 # What every check in this directory starts with. A check runs in an empty directory, goes on after a failed
 # assertion, and passes only if it exits with 0, asserted something, and no assertion failed.
 set -u
+# shellcheck source=scripts/shared/hosts.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../scripts/shared/hosts.sh" || exit 2
+soon_interval=0.5
 work=$(mktemp -d) && mkdir "$work/project" && cd "$work/project" || exit 2
 
 # The results are in a file, so that those of subshells count.
@@ -23,15 +26,6 @@ check() { if "${@:2}"; then pass "$1"; else fail "$1"; fi; }
 refute() { if "${@:2}"; then fail "$1"; else pass "$1"; fi; }
 # equal WHAT EXPECTED ACTUAL
 equal() { if [ "$2" = "$3" ]; then pass "$1"; else fail "$1: expected '$2', got '$3'"; fi; }
-
-# soon SECONDS COMMAND...: repeats the command, silently, until it succeeds.
-soon() {
-  local deadline=$((SECONDS + $1))
-  until "${@:2}" >/dev/null 2>&1; do
-    [ "$SECONDS" -lt "$deadline" ] || return 1
-    sleep 0.5
-  done
-}
 
 host_directory() { echo "${FLOCKER_SOCKET%/*/*}/host-$1"; }
 # on N COMMAND...: `docker` and `flocker` in the command talk to host N.
