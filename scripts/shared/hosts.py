@@ -8,27 +8,21 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TypeVar
 
-from shared.commands import PATIENCE_SECONDS, ROOT, CheckError, run, say
+from shared.commands import (
+    COMPOSE,
+    PATIENCE_SECONDS,
+    ROOT,
+    CheckError,
+    in_parallel,
+    run,
+    say,
+)
 
-INSIDE = "FLOCKER_MEMBERS_INSIDE"
+INSIDE = "FLOCKER_BESIDE_HOSTS"
 PASSWORD = "password"
-T = TypeVar("T")
-
-
-def retry(attempt: Callable[..., T], *arguments: object, seconds: float = PATIENCE_SECONDS) -> T:
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            return attempt(*arguments)
-        except CheckError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(2)
 
 
 def kill_and_wait(pid: int) -> None:
@@ -90,16 +84,28 @@ class Host:
         say(f"--- {self.name}\n{self.flocker('status', check=False)}\n{run('tail', '-n30', f'{self.directory}/agent.log')}")
 
 
-def start_hosts(count: int, images: list[str]) -> list[Host]:
-    """Runs the calling script again beside new hosts, and returns only in that run. Every host has the images."""
-    if INSIDE not in os.environ:
-        os.environ[INSIDE] = "1"
-        os.environ |= {
-            name: os.path.abspath(os.environ[name]) for name in ("FLOCKER_BIN", "CARGO_TARGET_DIR") if name in os.environ
-        }
+def start_hosts(
+    count: int, images: Sequence[str], *, agents: bool = True, spread: bool = True, real_disk: bool = False, prelude: Path | None = None
+) -> list[Host]:
+    """Runs the calling script again beside new hosts, and returns only in that run.
+
+    Every host has the images; without `spread`, the others must fetch them from the first. Without `agents`, the hosts are
+    in $FLOCKER_HOSTS and the list is empty. Bash reads `prelude` before the second run.
+    """
+    script = os.path.realpath(sys.argv[0])
+    if os.environ.get(INSIDE) != script:
+        paths = ["FLOCKER_BIN", "CARGO_TARGET_DIR", *["COMPOSE_BIN"] * ("/" in COMPOSE)]
+        os.environ |= {name: os.path.abspath(os.environ[name]) for name in paths if name in os.environ}
+        os.environ[INSIDE] = script
+        if real_disk:
+            os.environ["FLOCKER_TEST_REAL_DISK"] = "1"
         launcher = os.environ.get("HOSTS_BIN", str(ROOT / "scripts/hosts"))
-        options = [f"--hosts={count}", f"--images={','.join(images)}"]
-        os.execvp(launcher, [launcher, *options, "--", os.path.abspath(sys.argv[0]), *sys.argv[1:]])
+        options = [f"--hosts={count}", f"--images={','.join(images)}", *["--no-agents"] * (not agents)]
+        shell = ["bash", "-ec", '. "$0"; exec "$@"', str(prelude)] if prelude else []
+        sys.stdout.flush()
+        os.execvp(launcher, [launcher, *options, "--", *shell, sys.executable, script, *sys.argv[1:]])
+    if not agents:
+        return []
     hosts = [Host(number) for number in range(1, count + 1)]
     archives = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "images"
 
@@ -108,8 +114,8 @@ def start_hosts(count: int, images: list[str]) -> list[Host]:
             if not host.docker("images", "--quiet", f"{image}:debian"):
                 host.docker("load", f"--input={archives}/{image}.tar")
 
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(load_images, hosts))
+    if spread:
+        in_parallel(load_images, hosts)
     return hosts
 
 

@@ -4,8 +4,8 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 
-from shared.commands import ROOT, require, run
-from shared.hosts import PASSWORD, retry
+from shared.commands import ROOT, require, run, wait_for
+from shared.hosts import PASSWORD
 from shared.soak.cluster import CURL, address, flocker
 from shared.soak.verdicts import Durability
 
@@ -41,7 +41,7 @@ class Application(ABC):
         return answer[:-3].strip()
 
     def prepare(self) -> None:
-        retry(self.read, 1)
+        wait_for(self.read, 1, interval=2)
 
     @abstractmethod
     def write(self, host: int, key: str) -> None: ...
@@ -58,7 +58,7 @@ class WordPress(Application):
     stores: Mapping[str, Durability] = {"posts": "replicated", "uploads": "replicated"}
 
     def prepare(self) -> None:
-        retry(self.fetch, 1, "wp-admin/install.php")
+        wait_for(self.fetch, 1, "wp-admin/install.php", interval=2)
         form = "weblog_title=Soak&user_name=admin&admin_password=pw&admin_password2=pw&pw_weak=1&admin_email=admin@example.com"
         require("Success!" in self.fetch(1, "wp-admin/install.php?step=2", "--data", form), "WordPress is not installed")
         script = (ROOT / "tests/soak/wordpress/soak.php").read_text()
@@ -97,7 +97,7 @@ class Patroni(Application):
         return run("psql", "-XAtq", f"postgres://postgres:{PASSWORD}@{address(host)}:5432/postgres", "-c", statement, timeout=120)
 
     def prepare(self) -> None:
-        retry(self.query, 1, "create table if not exists written (key text primary key)")
+        wait_for(self.query, 1, "create table if not exists written (key text primary key)", interval=2)
 
     def write(self, host: int, key: str) -> None:
         self.query(host, f"insert into written values ('{key}')")

@@ -8,13 +8,12 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from shared.commands import CheckError, require, say
-from shared.hosts import retry
+from shared.commands import CheckError, require, say, wait_for
 from shared.soak import cluster, plan, verdicts
 from shared.soak.applications import APPLICATIONS, Application
 from shared.soak.cluster import HERE, flocker
@@ -130,9 +129,9 @@ class Soak:
         Path("backups").mkdir()
         Path("recovery.key").write_text(secrets.token_hex(24))
         flocker("backup", "enable", Path("backups").resolve(), "--key-file=recovery.key", f"--every={BACKUP_INTERVAL_SECONDS}s", "--keep=3")
-        retry(cluster.require_health)
+        wait_for(cluster.require_health, interval=2)
         for host in HOSTS:
-            retry(contents, self.applications, host)
+            wait_for(contents, self.applications, host, interval=2)
         flocker("notify", "add", "soak", f"http://{HERE}:{RECEIVER_PORT}/alerts")
         flocker("notify", "test")
 
@@ -155,10 +154,10 @@ class Soak:
         self.history.operations.append("upgrade")
 
     def await_recovery(self) -> None:
-        retry(cluster.require_health, seconds=RECOVERY_SECONDS)
+        wait_for(cluster.require_health, seconds=RECOVERY_SECONDS, interval=2)
         since = time.time()
         for client in self.clients:
-            retry(client.require_write, since)
+            wait_for(client.require_write, since, interval=2)
 
     def operate(self, planned: Round) -> None:
         application = APPLICATIONS[planned.application]
@@ -213,18 +212,18 @@ class Soak:
         try:
             if error := operation.exception():
                 say(f"repeating the command that met the fault: {error}")
-                retry(self.operate, planned)
+                wait_for(self.operate, planned, interval=2)
             self.await_recovery()
         finally:
             self.history.incidents.append(Incident(fault.kind, f"host-{fault.host}", began, ended, time.time()))
 
     def finish(self) -> None:
-        deadline = time.monotonic() + RESOLUTION_SECONDS
-        while verdicts.unresolved_alerts(self.history) and time.monotonic() < deadline:
-            time.sleep(2)
+        # The verdict names the alerts that stay.
+        with suppress(CheckError):
+            wait_for(lambda: require(not verdicts.unresolved_alerts(self.history), "an alert is open"), seconds=RESOLUTION_SECONDS)
         for client in self.clients:
             client.writing.acquire()
-        stored = retry(self.settled_contents)
+        stored = wait_for(self.settled_contents, interval=2)
         Path("stored.json").write_text(json.dumps(stored))
         for application in self.applications:
             for store, durability in application.stores.items():
@@ -246,7 +245,7 @@ def restore(applications: Sequence[Application], results: dict[str, Verdict]) ->
     say("restoring")
     flocker("backup", "restore", "--all", "--from", Path("backups").resolve(), "--key-file=recovery.key")
     before = json.loads(Path("stored.json").read_text())
-    after = retry(contents, applications, 1)
+    after = wait_for(contents, applications, 1, interval=2)
     for application in applications:
         for store, durability in application.stores.items():
             name = f"{application.name} {store}"
@@ -254,7 +253,7 @@ def restore(applications: Sequence[Application], results: dict[str, Verdict]) ->
             found = set(after[name]) & set(before[name]) if durability == "queued" else set(after[name])
             results[f"{name} are restored"] = verdicts.differences(before[name], found)
         for host in HOSTS:
-            retry(application.read, host)
+            wait_for(application.read, host, interval=2)
             application.write(host, f"restored{host}")
     flocker("notify", "test", "soak")
-    retry(lambda: require(history.runs, "the restored job does not run"))
+    wait_for(lambda: require(history.runs, "the restored job does not run"), interval=2)
