@@ -2,8 +2,10 @@
 
 from itertools import islice
 from unittest import TestCase
+from unittest.mock import patch
 
-from shared.soak import plan, verdicts
+from shared.soak import driver, plan, verdicts
+from shared.soak.applications import APPLICATIONS
 from shared.soak.verdicts import Alert, Durability, History, Incident, Write
 
 OUTAGE = Incident("kill", "host-2", began=1000, ended=1060, recovered=1100)
@@ -95,7 +97,52 @@ class Plan(TestCase):
     def test_everything_occurs_early_and_one_agent_is_never_killed(self) -> None:
         for seed in range(20):
             rounds = list(islice(plan.rounds(seed, ["a"]), 200))
-            early = rounds[: 2 * len(plan.OPERATIONS)]
-            self.assertEqual(len({(one.operation, bool(one.fault)) for one in early}), len(early))
+            early = [one for one in rounds[: 3 * len(plan.OPERATIONS)] if not one.is_extra]
+            self.assertEqual(len({(one.operation, bool(one.fault)) for one in early}), 2 * len(plan.OPERATIONS))
             self.assertEqual({one.fault.kind for one in early if one.fault}, set(plan.FAULTS))
             self.assertEqual(len({one.fault.host for one in rounds if one.fault and one.fault.kind in ("crash", "kill")}), 2)
+
+
+def timetable(seed: int, seconds: int, round_seconds: int) -> list[tuple[plan.Round, float, float]]:
+    """The rounds of a run with their starts and ends, on a simulated clock."""
+    now = 0.0
+    played = []
+
+    def sleep(length: float) -> None:
+        nonlocal now
+        now += length
+
+    def play(planned: plan.Round) -> None:
+        began = now
+        sleep(round_seconds + (planned.fault.seconds if planned.fault else 0))
+        played.append((planned, began, now))
+
+    soak = driver.Soak(list(APPLICATIONS.values()), {})
+    with patch("time.monotonic", lambda: now), patch("time.sleep", sleep), patch.object(soak, "play", play):
+        soak.play_rounds(seed, seconds)
+    return played
+
+
+class Timetable(TestCase):
+    def test_half_an_hour_has_the_evidence_for_every_verdict_on_any_machine(self) -> None:
+        for seed in range(100):
+            for round_seconds in (20, 60, 200):
+                rounds = [planned for planned, _, _ in timetable(seed, 1800, round_seconds)]
+                faults = [one.fault for one in rounds if one.fault]
+                self.assertGreaterEqual(len(rounds), verdicts.MIN_SAMPLES)
+                self.assertEqual({one.operation for one in rounds if not one.fault and not one.is_extra}, set(plan.OPERATIONS))
+                self.assertEqual({fault.kind for fault in faults}, set(plan.FAULTS))
+                self.assertGreaterEqual(max(fault.seconds for fault in faults), verdicts.LASTING_SECONDS)
+
+    def test_a_run_lasts_its_time_and_a_short_one_is_not_prolonged(self) -> None:
+        self.assertGreater(timetable(1, 7200, 20)[-1][2], 7200)
+        self.assertLess(timetable(1, 1800, 60)[-1][2], 1.1 * 1800)
+        self.assertEqual(len(timetable(1, 1, 60)), 3)
+
+    def test_no_fault_excuses_the_writes_of_an_undisturbed_operation(self) -> None:
+        for seconds in (1, 1800):
+            played = timetable(1, seconds, 20)
+            starts = [began for planned, began, _ in played if planned.fault]
+            ends = [ended for planned, _, ended in played if not planned.fault and not planned.is_extra]
+            for ended, began in zip(ends, starts, strict=True):
+                self.assertGreaterEqual(began - ended, verdicts.LAG_SECONDS)

@@ -21,6 +21,8 @@ from shared.soak.plan import HOSTS, Fault, Round
 from shared.soak.verdicts import Alert, History, Incident, Verdict, Write
 
 RECEIVER_PORT = 8099
+# A run of this length or more continues until it has enough rounds for every verdict.
+JUDGED_SECONDS = 1800
 WRITE_INTERVAL_SECONDS = 6
 BACKUP_INTERVAL_SECONDS = 600
 # Members return to an undrained host one at a time.
@@ -99,14 +101,7 @@ class Soak:
             self.await_recovery()
             os.environ["FLOCKER_BIN"] = new
             self.upgrade()
-            deadline = time.monotonic() + seconds
-            for planned in plan.rounds(seed, [application.name for application in self.applications]):
-                self.play(planned)
-                if planned.fault and time.monotonic() > deadline:
-                    break
-                if not planned.fault:
-                    # Otherwise the next fault would excuse the writes that this operation has lost.
-                    time.sleep(max(0, min(verdicts.LAG_SECONDS, deadline - time.monotonic())))
+            self.play_rounds(seed, seconds)
             self.finish()
         finally:
             Path("history.json").write_text(json.dumps(asdict(self.history)))
@@ -115,6 +110,20 @@ class Soak:
             self.results.update(verdicts.judge(self.history))
         say(f"making the last backup; the verdicts so far:\n{verdicts.table(self.results)}")
         flocker("backup", "create")
+
+    def play_rounds(self, seed: int, seconds: int) -> None:
+        deadline = time.monotonic() + seconds
+        least = verdicts.MIN_SAMPLES if seconds >= JUDGED_SECONDS else 0
+        replicated = 0.0
+        for count, planned in enumerate(plan.rounds(seed, [application.name for application in self.applications]), start=1):
+            if planned.fault:
+                # Otherwise the fault would excuse the writes that the undisturbed operation has lost.
+                time.sleep(max(0, replicated - time.monotonic()))
+            self.play(planned)
+            if planned.fault and count >= least and time.monotonic() > deadline:
+                return
+            if not planned.fault and not planned.is_extra:
+                replicated = time.monotonic() + verdicts.LAG_SECONDS
 
     def set_up(self) -> None:
         start_receiver(self.history)
@@ -193,7 +202,8 @@ class Soak:
                 self.operate(planned)
             except CheckError as error:
                 self.failed_commands.append(str(error))
-            self.history.operations.append(planned.operation)
+            if not planned.is_extra:
+                self.history.operations.append(planned.operation)
         # A new image in each round, so that old ones must be removed.
         APPLICATIONS["jobs"].deploy()
         self.await_recovery()

@@ -62,7 +62,7 @@ class History:
     alerts: list[Alert] = field(default_factory=list)
     # The scheduled time of each run of the job.
     runs: list[str] = field(default_factory=list)
-    # Those that ran without a fault.
+    # Those that ran without a fault, and long enough before the next one.
     operations: list[str] = field(default_factory=list)
     # By resource and place, one after each round.
     samples: dict[str, dict[str, list[int]]] = field(default_factory=dict)
