@@ -202,6 +202,11 @@ impl Stage {
         } else {
             format!("{broken} of {} checks failed.", report.promises.len())
         });
+        show.line(if cfg!(debug_assertions) {
+            "These times are not benchmarks: this build is not optimised, and the nodes share one machine."
+        } else {
+            "These times are not benchmarks: the nodes share one machine."
+        });
         if once {
             return Ok(());
         }
