@@ -64,7 +64,7 @@ fn wordpress_moves_and_fails_over() {
 }
 
 #[test]
-#[ignore = "run by scripts/test redmine"]
+#[ignore = "run by scripts/test applications"]
 fn redmine_moves_and_fails_over() {
     run::<Redmine>(&fixture("redmine"));
 }

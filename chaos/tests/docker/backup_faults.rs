@@ -42,7 +42,7 @@ const FAULTS: [Fault; 6] = [
 ];
 
 #[test]
-#[ignore = "run by scripts/test backup_faults"]
+#[ignore = "run by scripts/test recovery"]
 fn backups_outlast_faults() {
     fleet::run(&HOSTS, &["busybox"], async |fleet| Box::pin(rounds(fleet)).await)
         .expect("it holds");

@@ -13,7 +13,7 @@ fn composes_commands_work_through_another_node() {
 }
 
 #[test]
-#[ignore = "run by scripts/test schedule"]
+#[ignore = "run by scripts/test applications"]
 fn a_scheduled_job_is_neither_skipped_nor_doubled_by_drains() {
     fleet::run(&HOSTS, &["busybox"], async |fleet| check(fleet, "schedule").await)
         .expect("it holds");

@@ -10,6 +10,7 @@ mod commands;
 mod containers;
 mod dockerd;
 mod drill;
+mod essentials;
 mod groups;
 mod guarded;
 mod images;

@@ -21,7 +21,7 @@ const RETURNS_WITHIN: Duration = Duration::from_secs(90);
 const PACE: Duration = Duration::from_millis(20);
 
 #[test]
-#[ignore = "run by scripts/test reboots"]
+#[ignore = "run by scripts/test applications"]
 fn every_host_reboots_in_turn_without_a_failed_request() {
     fleet::run(&HOSTS, &["redis"], reboot_all).expect("it holds");
 }

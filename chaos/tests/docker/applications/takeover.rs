@@ -9,7 +9,7 @@ use super::{
 use crate::project::{HOSTS, Project, eventually};
 
 #[test]
-#[ignore = "run by scripts/test takeover"]
+#[ignore = "run by scripts/test applications"]
 fn wordpress_moves_from_docker_compose_and_back() {
     let images = WordPress::IMAGES.map(|(image, _)| image);
     wordpress_source();

@@ -1,4 +1,4 @@
-//! MySQL, which Debian does not have: `scripts/test mysql` installs it and names its programs in `FLOCKER_MYSQL_BIN`.
+//! MySQL, which Debian does not have: `scripts/test sessions` installs it and names its programs in `FLOCKER_MYSQL_BIN`.
 
 use flocker_base::Protocol;
 
@@ -33,7 +33,7 @@ fn client(port: u16, user: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by scripts/test mysql"]
+#[ignore = "run by scripts/test sessions"]
 async fn state_is_carried_or_its_session_ends() {
     let cases: [Case; 18] = [
         ("app", "", "select current_user();", Some("app@%")),
@@ -79,13 +79,13 @@ async fn state_is_carried_or_its_session_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by scripts/test mysql"]
+#[ignore = "run by scripts/test sessions"]
 async fn prepared_statements_are_carried() {
     Cluster::start(&MYSQL).await.check(&PREPARED, preparing_client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by scripts/test mysql"]
+#[ignore = "run by scripts/test sessions"]
 async fn a_default_client_logs_in_after_each_start_without_a_certificate() {
     let mut cluster = Cluster::start(&MYSQL).await;
     let command =
@@ -99,7 +99,7 @@ async fn a_default_client_logs_in_after_each_start_without_a_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by scripts/test mysql"]
+#[ignore = "run by scripts/test sessions"]
 async fn verifying_clients_are_carried_until_an_account_requires_a_certificate() {
     let mut cluster = Cluster::start(&MYSQL).await;
     let data = cluster.directory.path().join("data").display().to_string();
