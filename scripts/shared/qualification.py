@@ -1,186 +1,210 @@
-"""Runs the steps of scripts/test, and keeps their results. A result counts only for its commit and its release files."""
+"""Runs the steps that qualify a release, and keeps their results in a committed table with each step's commit."""
 
 import fcntl
-import filecmp
-import hashlib
-import json
 import os
-import platform
-import shutil
+import re
 import signal
 import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Literal
 
 from shared.commands import CheckError, require, run, say
 
-BUILD = "release_files"
-STEP_LIMIT_SECONDS = 12 * 3600
-# There is one virtual machine.
-SHARED_LOCKS = {"server": "virtual-machine", "power_cuts": "virtual-machine"}
+TABLE = "docs/development/QUALIFICATION.md"
+LIMIT_SECONDS = 100 * 60
 # These say where inputs are. The other variables of the tests can shorten a step, or give it another binary.
-KEPT_VARIABLES = ("FLOCKER_CASES", "FLOCKER_COMPOSE_FILES", "FLOCKER_CLUSTER_FILES", "FLOCKER_RELEASES", "FLOCKER_DEBIAN_MIRROR")
+KEPT_VARIABLES = (
+    "FLOCKER_CASES",
+    "FLOCKER_CI_CACHE",
+    "FLOCKER_CLUSTER_FILES",
+    "FLOCKER_COMPOSE_FILES",
+    "FLOCKER_DEBIAN_MIRROR",
+    "FLOCKER_RELEASES",
+)
 DROPPED_PREFIXES = ("FLOCKER_", "NEXTEST_", "PROPTEST_", "FUZZ_", "HOSTS_BIN", "RUSTFLAGS", "CARGO_PROFILE_")
+HEADER = """# Qualification
 
-Outcome = Literal["passed", "failed", "skipped", "interrupted"]
+`scripts/qualify` writes this page, and says whether its results qualify the commit that is checked out.
+[Testing](TESTING.md#qualifying-a-release) explains the parts and the results.
+"""
+RESULTS = ("passed", "failed", "incomplete", "timed out", "not run")
+ROW = re.compile(rf"\| `([\w.]+)` \| ({'|'.join(RESULTS)}) \| (?:([0-9a-f]+) \| ([\d-]+) \| (\d+)|\| \|) ?\|")
 
 
-@dataclass
-class Attempt:
-    step: str
-    # The digest of the release files.
-    files: str
-    outcome: Outcome = "interrupted"
+@dataclass(frozen=True)
+class Section:
+    title: str
+    # Groups of `scripts/test --list`.
+    groups: Sequence[str]
+    # Where its steps must have passed. An optional step may also have no result since the last release.
+    rule: Literal["this commit", "since the last release", "optional"]
+    commands: Sequence[Sequence[str]] = ()
+
+
+PARTS = {
+    "1": Section(
+        "Part 1: CI and the reproductions",
+        ["quick", "system", "reproductions"],
+        "this commit",
+        [[".ci/run"], ["scripts/test", "reproductions"]],
+    ),
+    "2": Section("Part 2: the nightly checks", ["nightly"], "this commit", [["scripts/test", "nightly"]]),
+    "3": Section("Part 3: the upgrade and the soak test", ["candidate"], "this commit", [["scripts/test", "candidate"]]),
+}
+SECTIONS = [
+    *PARTS.values(),
+    Section("Long suites, on any commit since the last release", ["long"], "since the last release"),
+    Section("Optional suites", ["topics"], "optional"),
+]
+
+
+@dataclass(frozen=True)
+class Row:
+    result: str = "not run"
+    commit: str = ""
+    date: str = ""
     seconds: int = 0
 
 
-Results = Mapping[str, Sequence[Attempt]]
+def parse(text: str) -> dict[str, Row]:
+    rows = {}
+    for number, line in enumerate(text.splitlines(), 1):
+        if line.startswith(("| `", "<<<<<<<")):
+            match = ROW.fullmatch(re.sub(" +", " ", line.strip()))
+            if not match:
+                raise CheckError(f"line {number} of {TABLE} is damaged; correct or remove it: {line}")
+            step, result, commit, date, seconds = match.groups()
+            rows[step] = Row(result, commit, date, int(seconds)) if commit else Row()
+    return rows
 
 
-def outcome_of(step: str, code: int, log: str) -> Outcome:
-    if code != 0 or f"==> {step}: passed in " not in log:
-        return "failed"
-    return "skipped" if any(line.startswith("SKIPPED") for line in log.splitlines()) else "passed"
-
-
-def state(attempts: Sequence[Attempt]) -> str:
-    return attempts[-1].outcome if attempts else "not run"
-
-
-def is_qualified(results: Results) -> bool:
-    return {state(attempts) for attempts in results.values()} == {"passed"}
-
-
-def table(results: Results) -> str:
-    rows = [("STEP", "RESULT", "SECONDS", "EARLIER RESULTS")]
-    for step, attempts in results.items():
-        earlier = ", ".join(attempt.outcome for attempt in attempts[:-1])
-        rows.append((step, state(attempts), str(attempts[-1].seconds) if attempts else "", earlier))
-    lines = ["{:24}{:12}{:>7}  {}".format(*row).rstrip() for row in rows]
-    passed = sum(state(attempts) == "passed" for attempts in results.values())
-    repeated = sum(any(attempt.outcome == "failed" for attempt in attempts[:-1]) for attempts in results.values())
-    verdict = "QUALIFIED" if is_qualified(results) else "NOT QUALIFIED"
-    return "\n".join([*lines, f"{verdict}: {passed} of {len(results)} steps passed; {repeated} repeated after a failure"])
+def render(sections: Sequence[tuple[Section, Sequence[str]]], rows: Mapping[str, Row]) -> str:
+    lines = [HEADER.rstrip()]
+    for section, steps in sections:
+        lines += ["", f"## {section.title}", "", "| Step | Result | Commit | Date | Seconds |", "|---|---|---|---|--:|"]
+        for step in steps:
+            row = rows.get(step, Row())
+            details = f"{row.commit} | {row.date} | {row.seconds}" if row.commit else "| |"
+            lines.append(f"| `{step}` | {row.result} | {details} |")
+    return "\n".join(lines) + "\n"
 
 
 class Qualification:
-    def __init__(self, root: Path, environment: Mapping[str, str]) -> None:
+    def __init__(self, root: Path, environment: Mapping[str, str], limit_seconds: float = LIMIT_SECONDS) -> None:
         self.root = root
-        self.commit = self.clean_commit()
-        target = root / environment.get("CARGO_TARGET_DIR", "target")
-        self.directory = target / "qualification" / self.commit
-        self.journal = self.directory / "results.json"
-        self.release = self.directory / "release"
-        self.binary = self.directory / "bin/flocker"
+        self.limit_seconds = limit_seconds
         self.environment = {
             name: value for name, value in environment.items() if name in KEPT_VARIABLES or not name.startswith(DROPPED_PREFIXES)
         }
-        self.environment.update(CARGO_TARGET_DIR=str(target), FLOCKER_NEW_RELEASE=str(self.release), FLOCKER_BIN=str(self.binary))
-        self.steps = list(dict.fromkeys([BUILD, *run(root / "scripts/test", "--list").split()]))
+        self.sections = [(section, run(root / "scripts/test", "--list", *section.groups).split()) for section in SECTIONS]
 
-    def clean_commit(self) -> str:
-        changes = run("git", "-C", self.root, "status", "--porcelain", "--untracked-files=normal")
-        require(not changes, f"only a commit can be qualified, and the checkout has changes:\n{changes}")
-        return run("git", "-C", self.root, "rev-parse", "HEAD")
+    def git(self, *words: str) -> str:
+        return run("git", "-C", self.root, *words)
 
-    def digest(self) -> str:
-        digests = [hashlib.sha256(file.read_bytes()).digest() for file in sorted(self.release.glob("*"))]
-        return hashlib.sha256(b"".join(digests)).hexdigest()
+    def holds(self, *words: str) -> bool:
+        """Whether a git command that answers with its exit code says yes. For an unknown commit, it does not."""
+        return subprocess.run(["git", "-C", str(self.root), *words], capture_output=True, check=False).returncode == 0
 
-    def load(self) -> list[Attempt]:
-        try:
-            return [Attempt(**fields) for fields in json.loads(self.journal.read_text())]
-        except FileNotFoundError:
-            return []
-        except (TypeError, ValueError) as error:
-            raise CheckError(f"{self.journal} is damaged; remove it to start again: {error}") from error
+    def changes(self) -> str:
+        return self.git("status", "--porcelain", "--untracked-files=normal", "--", ".", f":!{TABLE}")
+
+    def is_current(self, commit: str) -> bool:
+        """Committing the table makes a new commit, so one that differs only in the table is the same."""
+        return self.holds("diff", "--quiet", commit, "HEAD", "--", ".", f":!{TABLE}")
+
+    def is_since_last_release(self, commit: str) -> bool:
+        files = self.root.glob("tests/compatibility/*/commit")
+        release = max(files, key=lambda file: [int(part) for part in file.parent.name.split(".")]).read_text().strip()
+        return self.holds("merge-base", "--is-ancestor", commit, "HEAD") and not self.holds(
+            "merge-base", "--is-ancestor", commit, release
+        )
+
+    def rows(self) -> dict[str, Row]:
+        table = self.root / TABLE
+        return parse(table.read_text(encoding="utf-8-sig")) if table.exists() else {}
+
+    def obstacle(self, section: Section, row: Row) -> str | None:
+        counts = bool(row.commit) and (self.is_current(row.commit) or self.is_since_last_release(row.commit))
+        if not counts or row.result == "not run":
+            return None if section.rule == "optional" else "not run"
+        if row.result != "passed":
+            return f"{row.result} on {row.commit}"
+        if section.rule == "this commit" and not self.is_current(row.commit):
+            return f"passed on {row.commit}, but not run on this commit"
+        return None
+
+    def obstacles(self) -> list[str]:
+        """Why the checkout is not qualified; empty if it is."""
+        rows = self.rows()
+        found = ["the checkout has changes"] if self.changes() else []
+        for section, steps in self.sections:
+            found += [f"{step}: {reason}" for step in steps if (reason := self.obstacle(section, rows.get(step, Row())))]
+        return found
 
     @contextmanager
-    def lock(self, name: str, wait: bool = True) -> Iterator[bool]:
-        """Excludes the other runs in this target directory. Yields whether the lock is held."""
-        with (self.directory.parent / f"{name}.lock").open("w") as file:
-            is_held = False
-            with suppress(BlockingIOError):
-                fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
-                is_held = True
-            yield is_held
+    def locked(self) -> Iterator[None]:
+        """Excludes other runs in this checkout."""
+        directory = os.open(self.root, os.O_RDONLY)
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            yield
+        finally:
+            os.close(directory)
 
-    def record(self, attempt: Attempt, index: int | None = None) -> int:
-        """Appends an attempt to the journal, or replaces the one at `index`. Returns its index."""
-        with self.lock("journal"):
-            attempts = self.load()
-            index = len(attempts) if index is None else index
-            self.save([*attempts[:index], attempt, *attempts[index + 1 :]])
-            return index
+    def record(self, new: Mapping[str, Row]) -> None:
+        with self.locked():
+            text = render(self.sections, {**self.rows(), **new})
+            (self.root / TABLE).write_text(text, encoding="utf-8")
 
-    def save(self, attempts: Sequence[Attempt]) -> None:
-        partial = self.journal.with_suffix(".partial")
-        with partial.open("w") as file:
-            json.dump([asdict(attempt) for attempt in attempts], file, indent=1)
-            file.flush()
-            os.fsync(file.fileno())
-        partial.replace(self.journal)
-
-    def results(self) -> Results:
-        files = self.digest()
-        current = [attempt for attempt in self.load() if attempt.files == files]
-        return {step: [attempt for attempt in current if attempt.step == step] for step in self.steps}
-
-    def run(self, named: Sequence[str]) -> None:
-        for step in named:
-            require(step in self.steps, f"there is no step '{step}'")
-        self.binary.parent.mkdir(parents=True, exist_ok=True)
-        with self.lock(BUILD):
-            self.prepare_release()
-        for step in named or self.steps:
-            if step == BUILD:
-                continue
-            with self.lock(SHARED_LOCKS.get(step, step), wait=False) as is_held:
-                if not is_held:
-                    say(f"{step}: not started, because another qualification is running it or uses its machine")
-                elif named or state(self.results()[step]) in ("not run", "interrupted"):
-                    self.attempt(step)
-
-    def prepare_release(self) -> None:
-        if state(self.results()[BUILD]) != "passed":
-            shutil.rmtree(self.release, ignore_errors=True)
-            require(self.attempt(BUILD) == "passed", "no step can run without the release files")
-        # The checks find the binary on the PATH by its plain name. Another run may be using it.
-        released = self.release / f"flocker-linux-{platform.machine()}"
-        if not (self.binary.exists() and filecmp.cmp(released, self.binary, shallow=False)):
-            self.binary.unlink(missing_ok=True)
-            shutil.copy(released, self.binary)
-
-    def attempt(self, step: str) -> Outcome:
-        attempt = Attempt(step, self.digest())
-        index = self.record(attempt)
-        log = self.directory / f"{index + 1:03}-{step}.log"
-        say(f"{step}: {log}")
+    def run(self, name: str) -> bool:
+        """Runs a part or a step, and replaces its rows. Returns whether all its steps have passed."""
+        if name in PARTS:
+            commands = PARTS[name].commands
+            steps = next(steps for section, steps in self.sections if section is PARTS[name])
+        else:
+            require(any(name in steps for _, steps in self.sections), f"there is no part or step '{name}'; see scripts/test --list")
+            commands, steps = [["scripts/test", name]], [name]
+        require(not self.changes(), f"only a commit can be qualified, and the checkout has changes:\n{self.changes()}")
+        # A damaged table is reported now, and not after the run.
+        self.rows()
+        commit, date = self.git("rev-parse", "--short=12", "HEAD"), time.strftime("%F")
+        rows = dict.fromkeys(steps, Row())
         began = time.monotonic()
-        code = self.execute(step, log)
-        attempt.outcome = outcome_of(step, code, log.read_text(errors="replace"))
-        attempt.seconds = round(time.monotonic() - began)
-        if step == BUILD:
-            attempt.files = self.digest()
-        if attempt.outcome == "failed":
-            # It counts even if the step has changed the checkout, as a fuzzer does that saves its input.
-            self.record(attempt, index)
-        require(self.clean_commit() == self.commit, f"another commit was checked out during {step}")
-        self.record(attempt, index)
-        say(f"{step}: {attempt.outcome}")
-        return attempt.outcome
-
-    def execute(self, step: str, log: Path) -> int:
-        command = ["timeout", "--verbose", "--kill-after=60", str(STEP_LIMIT_SECONDS), str(self.root / "scripts/test"), step]
-        with log.open("w") as output, subprocess.Popen(
-            command, env=self.environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
-        ) as process:
+        with TemporaryDirectory() as directory:
+            report = Path(directory, "report")
+            report.touch()
+            is_in_time = True
             try:
-                return process.wait()
+                is_in_time = all(self.execute(command, report, began + self.limit_seconds) for command in commands)
+            finally:
+                for line in report.read_text().splitlines():
+                    step, result, seconds = line.split()
+                    rows[step] = Row(result, commit, date, int(seconds))
+                unfinished = [step for step in steps if not rows[step].commit]
+                if not is_in_time and unfinished:
+                    rows[unfinished[0]] = Row("timed out", commit, date, round(self.limit_seconds))
+                is_unchanged = not self.changes() and self.is_current(commit)
+                # A failure counts even if its step has changed the checkout, as a fuzzer does that saves its input.
+                self.record({step: row if is_unchanged or row.result == "failed" else Row() for step, row in rows.items()})
+        require(is_unchanged, "the checkout changed during the run, so only its failures are recorded")
+        say(f"{name} took {(time.monotonic() - began) / 60:.0f} of its {self.limit_seconds / 60:.0f} minutes; commit {TABLE}")
+        return all(row.result == "passed" for row in rows.values())
+
+    def execute(self, command: Sequence[str], report: Path, deadline: float) -> bool:
+        """Returns whether the command has ended in time."""
+        environment = self.environment | {"FLOCKER_TEST_REPORT": str(report)}
+        words = [str(self.root / command[0]), *command[1:]]
+        with subprocess.Popen(words, env=environment, stdin=subprocess.DEVNULL, start_new_session=True) as process:
+            try:
+                process.wait(deadline - time.monotonic())
+            except subprocess.TimeoutExpired:
+                return False
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGTERM)
+        return True
