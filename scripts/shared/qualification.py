@@ -128,9 +128,12 @@ class Qualification:
         table = self.root / TABLE
         return parse(table.read_text(encoding="utf-8-sig")) if table.exists() else {}
 
+    def has_run(self, row: Row) -> bool:
+        """Whether the row is a result from this commit, or from one since the last release."""
+        return row.result != "not run" and (self.is_current(row.commit) or self.is_since_last_release(row.commit))
+
     def obstacle(self, section: Section, row: Row) -> str | None:
-        counts = bool(row.commit) and (self.is_current(row.commit) or self.is_since_last_release(row.commit))
-        if not counts or row.result == "not run":
+        if not self.has_run(row):
             return None if section.rule == "optional" else "not run"
         if row.result != "passed":
             return f"{row.result} on {row.commit}"
@@ -146,6 +149,12 @@ class Qualification:
             found += [f"{step}: {reason}" for step in steps if (reason := self.obstacle(section, rows.get(step, Row())))]
         return found
 
+    def omitted(self) -> list[str]:
+        """The optional steps that have not run."""
+        rows = self.rows()
+        optional = [step for section, steps in self.sections if section.rule == "optional" for step in steps]
+        return [step for step in optional if not self.has_run(rows.get(step, Row()))]
+
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Excludes other runs in this checkout."""
@@ -157,9 +166,11 @@ class Qualification:
             os.close(directory)
 
     def record(self, new: Mapping[str, Row]) -> None:
+        """Replaces rows. One that has not passed stays until its step has a new result."""
         with self.locked():
-            text = render(self.sections, {**self.rows(), **new})
-            (self.root / TABLE).write_text(text, encoding="utf-8")
+            rows = self.rows()
+            rows |= {step: row for step, row in new.items() if row.commit or rows.get(step, Row()).result == "passed"}
+            (self.root / TABLE).write_text(render(self.sections, rows), encoding="utf-8")
 
     def run(self, name: str) -> bool:
         """Runs a part or a step, and replaces its rows. Returns whether all its steps have passed."""
@@ -190,7 +201,7 @@ class Qualification:
                     rows[unfinished[0]] = Row("timed out", commit, date, round(self.limit_seconds))
                 is_unchanged = not self.changes() and self.is_current(commit)
                 # A failure counts even if its step has changed the checkout, as a fuzzer does that saves its input.
-                self.record({step: row if is_unchanged or row.result == "failed" else Row() for step, row in rows.items()})
+                self.record({step: row if is_unchanged or row.result != "passed" else Row() for step, row in rows.items()})
         require(is_unchanged, "the checkout changed during the run, so only its failures are recorded")
         say(f"{name} took {(time.monotonic() - began) / 60:.0f} of its {self.limit_seconds / 60:.0f} minutes; commit {TABLE}")
         return all(row.result == "passed" for row in rows.values())

@@ -80,7 +80,7 @@ step_compose_behaviour() {
   scripts/compose-differential
   # The files of the step `compose` again, planned on a cluster with Docker.
   has_compose_files 'the plans of the published Compose files' || return 0
-  "$HOSTS_BIN" -- scripts/compose-conformance "$compose_files" --plan --at-least 64 --flocker "$FLOCKER_BIN"
+  scripts/compose-conformance "$compose_files" --plan --at-least 64 --flocker "$FLOCKER_BIN"
 }
 
 step_etcd() {

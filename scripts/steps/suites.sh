@@ -2,9 +2,9 @@
 # The long suites, which run on demand. All but `fuzz`, `mutants`, `simulate` and `agents_long` need root.
 
 # A release needs these to have passed on some commit since the release before it.
-groups['long']="server power_cuts openzfs fuzz mutants$(printf ' upgrade_from_%s' "${releases[@]:0:${#releases[@]}-1}")"
+groups['long']="server power_cuts openzfs fuzz mutants simulate$(printf ' upgrade_from_%s' "${releases[@]:0:${#releases[@]}-1}")"
 # Run one of these after changing what it checks.
-groups['topics']='simulate agents_long sequences faults recovery applications operations members sessions newest_docker platforms'
+groups['topics']='agents_long sequences faults recovery applications operations members sessions newest_docker platforms'
 
 # FLOCKER_OLD_RELEASE names the files of the release to upgrade from.
 step_server() {

@@ -74,6 +74,12 @@ class Steps(Repository):
             table = output.partition("all steps of CI")[2]
             self.assertEqual((code, re.findall(r"(\w+) +failed", table), table.count("passed")), (1, [step], 3), output)
 
+    def test_ci_ignores_what_its_report_already_holds(self) -> None:
+        report = self.root.parent / "report"
+        report.write_text("build failed 1\n")
+        code, output = self.call(".ci/run", FLOCKER_TEST_REPORT=str(report), DO_lint="false")
+        self.assertEqual(code, 1, output)
+
     def test_a_background_step_that_is_killed_fails_the_run(self) -> None:
         code, output = self.call("scripts/test", "system", DO_clippy="kill -KILL $$")
         self.assertEqual(code, 1)
@@ -155,6 +161,17 @@ class Runs(Repository):
         self.qualify()
         self.open(DO_members="false").run("members")
         self.assertEqual(self.reasons(), ["members: failed"])
+
+    def test_a_run_without_a_result_does_not_erase_a_failure(self) -> None:
+        self.qualify()
+        self.open(DO_members="false").run("members")
+        self.open(DO_members="kill -KILL $$").run("members")
+        self.assertEqual(self.reasons(), ["members: failed"])
+
+    def test_optional_suites_that_did_not_run_are_named(self) -> None:
+        self.assertEqual(self.open().omitted(), ["members"])
+        self.open().run("members")
+        self.assertEqual(self.open().omitted(), [])
 
     def test_a_part_is_ended_at_its_limit(self) -> None:
         self.assertFalse(Qualification(self.root, self.environment | {"DO_soak": "sleep 600"}, limit_seconds=0.5).run("3"))
