@@ -25,6 +25,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends debian-archive-keyring libc6-arm64-cross python3-venv qemu-user
           rustup default 1.90
+          rustup component add rustfmt
           rustup target add aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-apple-darwin
       - run: scripts/test
       - run: scripts/release --out dist

@@ -7,9 +7,9 @@ runs:
     - name: Make room for the builds
       shell: bash
       run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-    - name: Remove the runner's Docker, which conflicts with the distribution's
+    - name: Remove the runner's Docker and MySQL, which conflict with the packages of the tests
       shell: bash
-      run: sudo apt-get purge --yes 'docker-*' containerd.io
+      run: sudo apt-get purge --yes 'docker-*' containerd.io 'mysql-server*' 'mysql-client*'
     - name: Install Rust
       shell: bash
       run: |
