@@ -36,8 +36,8 @@ class Repository(TestCase):
         for file in [".ci/run", "scripts/test", "scripts/when-idle", "scripts/steps/setup.sh"]:
             (self.root / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / file, self.root / file)
-        for file in ROOT.glob("scripts/steps/*.sh"):
-            (self.root / "scripts/steps" / file.name).touch()
+        for steps_file in ROOT.glob("scripts/steps/*.sh"):
+            (self.root / "scripts/steps" / steps_file.name).touch()
         lines = [f"groups[{group}]='{steps}'" for group, steps in GROUPS.items()]
         lines += [f'step_{step}() {{ eval "${{DO_{step}:-}}"; }}' for step in " ".join(GROUPS.values()).split()]
         (self.root / "scripts/steps/quick.sh").write_text("\n".join(lines))
