@@ -7,6 +7,7 @@ use std::time::Duration;
 use flocker_base::sync::locked;
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::control::Kind;
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::{FailureAction, ServiceSpec};
 use futures_util::future::join_all;
 
@@ -244,13 +245,15 @@ async fn run(cx: Arc<Context>) {
     }
 }
 
-/// Why an update is given up after a sibling's was rolled back for `cause`. It names the member that failed.
-fn not_tried(sibling: &Name, cause: Option<&str>) -> String {
+/// Why an update is given up after a sibling's was rolled back. It names the member that failed, which may be a third.
+/// Returns `None` until the map has that rollback: the sibling's answer can arrive before its gossip.
+fn not_tried(view: &MapView, sibling: &Name) -> Option<String> {
     const PREFIX: &str = "it was not tried, because that of";
-    match cause.and_then(|cause| cause.split_once(PREFIX)) {
+    let (_, cause) = updates::rolled_back(view, view.service_named(sibling)?)?;
+    Some(match cause.split_once(PREFIX) {
         Some((_node, rest)) => format!("{PREFIX}{rest}"),
         None => format!("{PREFIX} {sibling} failed"),
-    }
+    })
 }
 
 async fn try_restart(
@@ -269,10 +272,10 @@ async fn try_restart(
         && let Some(name) = member
             .first(|it| it.failed.is_some_and(|id| id >= own.update.id || concurrent.contains(&id)))
     {
-        let sibling = view.service_named(&name);
-        let cause = sibling.and_then(|sibling| updates::rolled_back(&view, sibling));
-        let why = not_tried(&name, cause.map(|(_, why)| why));
-        return cx.update_failures.exited(&view, service, &why);
+        if let Some(why) = not_tried(&view, &name) {
+            cx.update_failures.exited(&view, service, &why);
+        }
+        return;
     }
     if !is_due {
         return;

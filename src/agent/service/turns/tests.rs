@@ -32,6 +32,7 @@ async fn starts(cluster: &TestCluster) -> HashSet<(ServiceId, u32)> {
 async fn a_failed_update_reaches_one_member_and_is_rolled_back_on_all() {
     let cluster = deployed().await;
     let before = starts(&cluster).await;
+    let lagging_view = cluster.nodes[0].cx.map_view();
     cluster.up(&file(NO_SUCH_PROGRAM)).await;
     let is_back = |name: &&str| cluster.nodes[0].service(name).command == ["v1"];
     eventually("all are rolled back", async || MEMBERS.iter().all(is_back).then_some(())).await;
@@ -45,7 +46,9 @@ async fn a_failed_update_reaches_one_member_and_is_rolled_back_on_all() {
         let expected = format!("it was not tried, because that of {tried} failed");
         assert!(cause(other).ends_with(&expected), "{}", cause(other));
         // A member that learns of the failure from this one.
-        assert_eq!(not_tried(&node.service(other).name, Some(cause(other))), expected);
+        let name = node.service(other).name;
+        assert_eq!(not_tried(&view, &name), Some(expected));
+        assert_eq!(not_tried(&lagging_view, &name), None);
     }
 }
 
