@@ -40,11 +40,11 @@ mod table;
 mod volumes;
 mod voter;
 
-pub use self::reconfiguration::MAX_VOTERS;
 pub use config::{LeaseConfig, LeaseConfigError};
 pub use core::LeaseCore;
 pub use driver::{LeaseDriver, StartError, start};
 pub use event::{CampaignFailure, Election, Held, LeaseError, LeaseEvent, LeaseView, VolumeFacts};
+pub use flocker_model::MAX_VOTERS;
 pub use handle::Leases;
 pub use lag::{Writes, exceeds_lag_limit};
 pub use record::{Stamp, Start};

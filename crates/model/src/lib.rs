@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 mod behaviour;
 mod container;
+mod docker_socket;
 mod drain;
 pub mod exec;
 mod hooks;
@@ -24,12 +25,14 @@ mod options;
 mod project;
 mod rules;
 mod secret;
+pub mod shared;
 mod token;
 mod update;
 mod voters;
 
 pub use behaviour::{Behaviour, CheckField, Primary};
 pub use container::{ContainerSpec, HealthCheck, ImagePin, Link};
+pub use docker_socket::extended_socket;
 pub use drain::DrainOptions;
 pub use hooks::SnapshotHooks;
 pub use lifecycle::{Condition, Dependency, RestartPolicy, ServiceProgress};
@@ -49,7 +52,7 @@ pub use rules::{
 pub use secret::{MAX_SECRET, NoSecretName, SECRETS_VARIABLE, SecretName, SecretSpec, SecretUse};
 pub use token::{KEPT_AFTER_END, MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 pub use update::{FailureAction, Revision, RevisionSnapshot, Update, UpdateOutcome, UpdatePolicy};
-pub use voters::Voters;
+pub use voters::{MAX_VOTERS, Voters};
 
 /// A volume as its owner wants it, and how it was born.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,6 +6,9 @@ use std::ops::Deref;
 use flocker_base::StoreId;
 use serde::{Deserialize, Serialize};
 
+/// The largest number of voters that a volume can have.
+pub const MAX_VOTERS: usize = 5;
+
 /// The stores that vote on a volume, in order, each once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "BTreeSet<StoreId>")]

@@ -16,7 +16,7 @@ mod extended;
 mod merge;
 pub(crate) mod view;
 
-pub use extended::extended_socket;
+pub use flocker_model::extended_socket;
 
 use crate::Directory;
 use crate::runtime_file::DirectoryFile;

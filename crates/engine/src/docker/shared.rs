@@ -1,91 +1,31 @@
 //! Storage that all nodes share: paths that every node has mounted, and NFS and CIFS volumes. A container is
 //! never created while one of them is missing, and no error quotes a volume's mount options.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use bollard::Docker as Client;
 use bollard::models::{
     HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
     VolumeCreateRequest,
 };
-use flocker_model::ContainerOptions;
-use serde::Deserialize;
+use flocker_model::shared;
 
 use super::shim::Order;
 use super::words;
 
 mod probe;
+mod released;
 
-pub use probe::Probe;
-
-/// The shared storage of one container.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Shared {
-    /// The paths that its node must have mounted, and whether it may write to each.
-    pub paths: BTreeMap<String, bool>,
-    /// Its NFS and CIFS volumes, by their paths in the container.
-    pub volumes: BTreeMap<String, RemoteVolume>,
-    /// Whether it may write to any of them.
-    pub writes: bool,
-}
-
-/// One mount of an NFS or CIFS volume.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct RemoteVolume {
-    /// The volume's key in the file.
-    pub key: String,
-    /// The type of its file system.
-    pub kind: String,
-    /// The share.
-    pub device: String,
-    /// The name or address of its server.
-    pub server: String,
-    /// The mount options, if they are public.
-    pub options: String,
-    /// The target of the secret that has them otherwise.
-    secret: Option<String>,
-    /// The server listens on one of these TCP ports. Empty for another transport.
-    ports: Vec<u16>,
-    nocopy: bool,
-    /// Whether the container cannot write to it.
-    pub read_only: bool,
-}
-
-impl Shared {
-    /// The Docker label that holds it.
-    pub const LABEL: &str = "org.flocker.shared";
-
-    /// That of a container. `None` if its label cannot be decoded.
-    #[must_use]
-    pub fn of(options: &ContainerOptions) -> Option<Self> {
-        let stored = options.label(Self::LABEL);
-        stored.map_or_else(|| Some(Self::default()), |text| serde_json::from_str(text).ok())
-    }
-
-    /// Whether the container has none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.paths.is_empty() && self.volumes.is_empty()
-    }
-
-    /// The checks that a node must pass.
-    #[must_use]
-    pub fn probes(&self) -> Vec<Probe> {
-        let over_tcp = self.volumes.values().filter(|volume| !volume.ports.is_empty());
-        let servers = over_tcp.map(|own| Probe::Server(own.server.clone(), own.ports.clone()));
-        self.paths.keys().cloned().map(Probe::Mount).chain(servers).collect()
-    }
-}
+pub use flocker_model::shared::RemoteVolume;
+pub use probe::run_probe;
+pub use released::{Probe, Shared};
 
 /// Fails unless this node has all of a container's shared storage.
-pub(super) async fn check(order: &Order) -> Result<Shared, String> {
-    let shared = Shared::of(&order.container.spec.options)
+pub(super) async fn check(order: &Order) -> Result<shared::Shared, String> {
+    let shared = shared::Shared::of(&order.container.spec.options)
         .ok_or("the record of its shared storage is damaged: deploy it again")?;
     for probe in shared.probes() {
-        probe.run().await?;
+        run_probe(&probe).await?;
     }
     Ok(shared)
 }
@@ -107,11 +47,11 @@ pub(super) async fn prepare(
                     .ok_or_else(|| format!("cannot read the mount options of volume {key}"))?
             }
         };
-        let name = volume.docker_name(&flags);
+        let name = docker_name(volume, &flags);
         let request = VolumeCreateRequest {
             name: Some(name.clone()),
             driver: Some("local".to_owned()),
-            driver_opts: Some(volume.driver_options(&flags)),
+            driver_opts: Some(driver_options(volume, &flags)),
             ..VolumeCreateRequest::default()
         };
         let created = client.create_volume(request).await;
@@ -121,47 +61,45 @@ pub(super) async fn prepare(
         if created.options.get("device") != Some(&volume.device) {
             return Err(format!("the Docker volume {name} does not lead to the share of {key}"));
         }
-        volume.attach(host, name, target);
+        attach(volume, host, name, target);
     }
     Ok(())
 }
 
-impl RemoteVolume {
-    /// Docker cannot change a volume's options, so other options get another volume.
-    fn docker_name(&self, flags: &str) -> String {
-        let hash = blake3::hash(format!("{}\0{}\0{flags}", self.kind, self.device).as_bytes());
-        format!("flocker-shared-{}", &hash.to_hex()[..16])
-    }
+/// Docker cannot change a volume's options, so other options get another volume.
+fn docker_name(volume: &RemoteVolume, flags: &str) -> String {
+    let hash = blake3::hash(format!("{}\0{}\0{flags}", volume.kind, volume.device).as_bytes());
+    format!("flocker-shared-{}", &hash.to_hex()[..16])
+}
 
-    fn driver_options(&self, flags: &str) -> HashMap<String, String> {
-        let all = [("type", self.kind.as_str()), ("device", self.device.as_str()), ("o", flags)];
-        let given = all.into_iter().filter(|(_, value)| !value.is_empty());
-        given.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-    }
+fn driver_options(volume: &RemoteVolume, flags: &str) -> HashMap<String, String> {
+    let all = [("type", volume.kind.as_str()), ("device", volume.device.as_str()), ("o", flags)];
+    let given = all.into_iter().filter(|(_, value)| !value.is_empty());
+    given.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
 
-    /// Replaces the volume's placeholder in `Binds`, and keeps its secret out of the container.
-    fn attach(&self, host: &mut HostConfig, name: String, target: &str) {
-        host.binds.get_or_insert_default().retain(|bind| bind.split(':').nth(1) != Some(target));
-        let mounts = host.mounts.get_or_insert_default();
-        mounts.retain(|mount| mount.target != self.secret);
-        // If the volume is removed meanwhile, Docker must not create a local directory in its place.
-        let driver = MountVolumeOptionsDriverConfig {
-            name: Some("local".to_owned()),
-            options: Some(self.driver_options(&self.options)),
-        };
-        mounts.push(Mount {
-            typ: Some(MountType::VOLUME),
-            source: Some(name),
-            target: Some(target.to_owned()),
-            read_only: Some(self.read_only),
-            volume_options: Some(MountVolumeOptions {
-                no_copy: Some(self.nocopy),
-                driver_config: Some(driver),
-                ..MountVolumeOptions::default()
-            }),
-            ..Mount::default()
-        });
-    }
+/// Replaces the volume's placeholder in `Binds`, and keeps its secret out of the container.
+fn attach(volume: &RemoteVolume, host: &mut HostConfig, name: String, target: &str) {
+    host.binds.get_or_insert_default().retain(|bind| bind.split(':').nth(1) != Some(target));
+    let mounts = host.mounts.get_or_insert_default();
+    mounts.retain(|mount| mount.target != volume.secret);
+    // If the volume is removed meanwhile, Docker must not create a local directory in its place.
+    let driver = MountVolumeOptionsDriverConfig {
+        name: Some("local".to_owned()),
+        options: Some(driver_options(volume, &volume.options)),
+    };
+    mounts.push(Mount {
+        typ: Some(MountType::VOLUME),
+        source: Some(name),
+        target: Some(target.to_owned()),
+        read_only: Some(volume.read_only),
+        volume_options: Some(MountVolumeOptions {
+            no_copy: Some(volume.nocopy),
+            driver_config: Some(driver),
+            ..MountVolumeOptions::default()
+        }),
+        ..Mount::default()
+    });
 }
 
 #[cfg(test)]
@@ -176,11 +114,11 @@ mod tests {
         let volume =
             json!({"kind": "cifs", "device": "//nas/a", "secret": "/s", "read_only": true});
         let volume: RemoteVolume = serde_json::from_value(volume).unwrap();
-        assert_ne!(volume.docker_name("pass=old"), volume.docker_name("pass=new"));
+        assert_ne!(docker_name(&volume, "pass=old"), docker_name(&volume, "pass=new"));
         let host =
             json!({"Binds": ["cifs volume v:/v:ro", "/v:/w:ro"], "Mounts": [{"Target": "/s"}]});
         let mut host: HostConfig = serde_json::from_value(host).unwrap();
-        volume.attach(&mut host, "name".to_owned(), "/v");
+        attach(&volume, &mut host, "name".to_owned(), "/v");
         let driver = json!({"Name": "local", "Options": {"type": "cifs", "device": "//nas/a"}});
         let mount = json!({
             "Type": "volume", "Source": "name", "Target": "/v", "ReadOnly": true,

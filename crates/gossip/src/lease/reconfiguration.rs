@@ -11,10 +11,7 @@ use super::event::{LeaseError, LeaseEvent, Outcome, Request};
 use super::message::{Message, SetConfig, SetConfigReply, Verdict};
 use super::record::Write;
 use super::state::{Change, Standing, Volume};
-use crate::model::{ConfigVersion, VoterConfig, Voters};
-
-/// Most voters of a volume.
-pub const MAX_VOTERS: usize = 5;
+use crate::model::{ConfigVersion, MAX_VOTERS, VoterConfig, Voters};
 
 impl LeaseCore {
     pub(crate) fn on_change_request(

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use serde::{Deserialize, Serialize};
+use flocker_model::shared::Probe;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,54 +35,48 @@ const NETWORK_FILE_SYSTEMS: [&str; 15] = [
 /// The checks whose threads have not returned. They are not started again.
 static RUNNING: Mutex<BTreeSet<Probe>> = Mutex::new(BTreeSet::new());
 
-/// One check of shared storage.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Probe {
-    /// This path is mounted, and responds.
-    Mount(String),
-    /// This host accepts a connection on one of these ports.
-    Server(String, Vec<u16>),
+type Check = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+/// Runs one check on this node. Takes at most five seconds. Cancel safe.
+///
+/// # Errors
+/// What is missing, as a sentence.
+pub async fn run_probe(probe: &Probe) -> Result<(), String> {
+    let subject;
+    let check: Check = match probe.clone() {
+        Probe::Mount(path) => {
+            subject = format!("the shared path {path}");
+            Box::new(move || check_mount(Path::new(&path)))
+        }
+        Probe::Server(host, ports) => {
+            subject = format!("the file server {host}");
+            Box::new(move || connect(&host, &ports))
+        }
+        other => return Err(format!("the storage check {other:?} is not supported")),
+    };
+    limited(probe, check).await.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => format!("{subject} is not mounted"),
+        io::ErrorKind::TimedOut => format!("{subject} does not respond"),
+        _ => format!("{subject} is not available: {error}"),
+    })
 }
 
-impl Probe {
-    /// Takes at most five seconds. Cancel safe.
-    ///
-    /// # Errors
-    /// What is missing, as a sentence.
-    pub async fn run(&self) -> Result<(), String> {
-        let (probe, subject) = match self {
-            Self::Mount(path) => (self.clone(), format!("the shared path {path}")),
-            Self::Server(host, _) => (self.clone(), format!("the file server {host}")),
-        };
-        let check = Box::new(move || match probe {
-            Self::Mount(path) => check_mount(Path::new(&path)),
-            Self::Server(host, ports) => connect(&host, &ports),
-        });
-        self.limited(check).await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => format!("{subject} is not mounted"),
-            io::ErrorKind::TimedOut => format!("{subject} does not respond"),
-            _ => format!("{subject} is not available: {error}"),
-        })
+async fn limited(probe: &Probe, check: Check) -> io::Result<()> {
+    if !locked(&RUNNING).insert(probe.clone()) {
+        return Err(io::ErrorKind::TimedOut.into());
     }
-
-    async fn limited(&self, check: Box<dyn FnOnce() -> io::Result<()> + Send>) -> io::Result<()> {
-        if !locked(&RUNNING).insert(self.clone()) {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        let (probe, (sender, receiver)) = (self.clone(), tokio::sync::oneshot::channel());
-        let thread =
-            std::thread::Builder::new().name("storage probe".to_owned()).spawn(move || {
-                let outcome = check();
-                locked(&RUNNING).remove(&probe);
-                drop(sender.send(outcome));
-            });
-        if let Err(error) = thread {
-            locked(&RUNNING).remove(self);
-            return Err(error);
-        }
-        tokio::time::timeout(TIMEOUT, receiver).await?.map_err(io::Error::other)?
+    let running = probe.clone();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().name("storage probe".to_owned()).spawn(move || {
+        let outcome = check();
+        locked(&RUNNING).remove(&running);
+        drop(sender.send(outcome));
+    });
+    if let Err(error) = thread {
+        locked(&RUNNING).remove(probe);
+        return Err(error);
     }
+    tokio::time::timeout(TIMEOUT, receiver).await?.map_err(io::Error::other)?
 }
 
 fn connect(host: &str, ports: &[u16]) -> io::Result<()> {
@@ -141,9 +135,9 @@ mod tests {
     async fn a_check_that_hangs_fails_and_is_not_started_again() {
         let probe = Probe::Mount("/hung".to_owned());
         let (_release, held) = std::sync::mpsc::sync_channel::<()>(0);
-        let hung = probe.limited(Box::new(move || held.recv().map_err(io::Error::other))).await;
+        let hung = limited(&probe, Box::new(move || held.recv().map_err(io::Error::other))).await;
         assert_eq!(hung.unwrap_err().kind(), io::ErrorKind::TimedOut);
         tokio::time::resume();
-        assert_eq!(probe.run().await.unwrap_err(), "the shared path /hung does not respond");
+        assert_eq!(run_probe(&probe).await.unwrap_err(), "the shared path /hung does not respond");
     }
 }
