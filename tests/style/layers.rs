@@ -16,7 +16,7 @@ const LAYERED: [&str; 6] = [
 ];
 
 /// Crates from the bottom up. Cargo allows any order without a cycle; this one is the design.
-const CRATES: [(&str, &[&str]); 10] = [
+const CRATES: [(&str, &[&str]); 11] = [
     ("base", &[]),
     ("model", &["base"]),
     ("quic", &["base"]),
@@ -26,7 +26,8 @@ const CRATES: [(&str, &[&str]); 10] = [
     ("manifest", &["base", "model"]),
     ("network", &["base", "model"]),
     ("engine", &["base", "model", "network"]),
-    ("api", &["base", "model", "manifest", "quic"]),
+    ("documents", &["base", "model", "manifest"]),
+    ("api", &["base", "model", "manifest", "documents", "quic"]),
 ];
 
 #[test]

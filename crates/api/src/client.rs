@@ -23,14 +23,13 @@ use super::conflicts::{MapReply, MapRequest};
 use super::error::{ApiError, ErrorCode};
 use super::events::{EventList, EventQuery};
 use super::export::{ExportEvent, ExportRequest, Exported};
-use super::problems::StatusReport;
 use super::promote::{PromoteRequest, Promoted};
 use super::requests::{
     DeployReply, DeployRequest, MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList,
     Version, VolumeList,
 };
 use super::status::{ClusterStatus, Status};
-use super::{Envelope, Schema};
+use super::{Envelope, Schema, StatusReport};
 use flocker_manifest::Deployment;
 
 mod addresses;

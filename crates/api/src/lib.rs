@@ -2,119 +2,61 @@
 //!
 //! ```text
 //!   cli ─▶ client ──unix socket──▶ server ─▶ dyn Operations (the agent)
-//!                 └────────── types, error ──────────┘
+//!                 └─────── flocker-documents ────────┘
 //! ```
 //!
 //! The server knows HTTP, limits and deadlines; what a request does is the agent's affair, behind
 //! [`Operations`]. Nothing here may decide about a volume, a service or a lease.
 
-mod addresses;
 pub mod attach;
-mod backups;
-pub mod bundles;
 mod caller;
-pub mod conflicts;
-mod connections;
-pub use conflicts as care;
 pub mod client;
-pub mod dns;
-pub mod error;
-pub mod events;
-pub mod export;
-pub mod https;
-mod local_data;
-mod log_directory;
-mod members;
-mod names;
-mod network;
 pub mod nodes;
-mod notifications;
-mod operation_records;
-pub mod placement;
-mod problems;
-pub mod projects;
-pub mod promote;
-pub mod recovery;
-pub mod releases;
-pub mod requests;
-pub mod revisions;
-pub mod routes;
-pub mod secrets;
 pub mod server;
-pub mod services;
 pub mod socket;
-pub mod status;
 pub mod tokens;
-pub mod volumes;
 
-pub use addresses::{AddressList, AddressRequest, AddressSettings, AddressStatus};
-pub use attach::{AttachRequest, AttachTo, Duplex};
-pub use backups::{BackupRepository, BackupStatus};
-pub use bundles::{BundleReply, BundleRequest};
+pub use attach::Duplex;
 pub use caller::caller;
-pub use conflicts::{
-    ConflictList, FieldConflict, FieldValue, MapReply, MapRequest, NameConflict, PendingEdit,
-    PendingList, QuarantineList, QuarantinedRecord, Settled, UnreadableRecord,
+pub use flocker_documents::conflicts as care;
+pub use flocker_documents::{
+    AddressList, AddressRequest, AddressSettings, AddressStatus, ApiError, AttachRequest, AttachTo,
+    Attention, Availability, BackupRepository, BackupStatus, BranchEntry, BranchList, BranchStatus,
+    BundleReply, BundleRequest, Change, ChangeKind, ChangedRecord, CloneSource, ClusterNames,
+    ClusterStatus, ConflictList, ConnectionGroup, ConnectionOutcome, CopyCheck, DeployReply,
+    DeployRequest, Destination, DiffReport, DownRequest, EntryKind, Envelope, ErrorCode,
+    EventEntry, EventList, EventQuery, ExportEvent, ExportRequest, Exported, FieldChange,
+    FieldConflict, FieldValue, FileChange, FileEntry, FilePath, FileRequest, Forecast, HttpsHost,
+    HttpsRequest, HttpsSettings, HttpsStatus, InstanceStats, InstanceStatus, Listing, Liveness,
+    LocalData, LocalDataList, LogDirectory, MapReply, MapRequest, MarkRequest, MoveEvent,
+    MovePreview, MoveReport, MoveRequest, NameConflict, NetworkContainer, NetworkStatus,
+    NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeRemove, NodeRemoved,
+    NodeState, NodeStatus, NodeVolume, NotifyRequest, OperationRecord, OperationStatus,
+    PendingEdit, PendingList, PlacementEvent, PlacementReport, PlacementRequest, PlanReply,
+    PlannedChange, PlannedMove, PoolStatus, Problem, ProblemId, ProblemKind, Progress,
+    ProjectHistory, ProjectList, ProjectNames, ProjectOutcome, ProjectReply, ProjectRequest,
+    PromoteRequest, Promoted, QuarantineList, QuarantinedRecord, RangeRequest, RebalanceMode,
+    ReceiverKind, ReceiverList, ReceiverStatus, RecoveryPlan, ReleaseEntry, ReleaseReply, Removed,
+    ReplaceRequest, ReplicaStatus, RestorePointEntry, RevisionEntry, RevisionList, RollbackRequest,
+    RouteChanged, RouteList, RouteRequest, RouteStatus, Schema, SecretChanged, SecretList,
+    SecretReply, SecretRequest, SecretStatus, ServiceChanged, ServiceDetails, ServiceEvent,
+    ServiceFailure, ServiceList, ServiceReply, ServiceRequest, ServiceState, ServiceStats,
+    ServiceStatus, Setting, Settled, Severity, SnapshotEntry, SnapshotList, SpaceUsed, Status,
+    StatusReport, StepState, Subject, TokenCreate, TokenCreated, TokenList, TokenRevoke,
+    TokenState, TokenStatus, TokensRevoked, Totals, TrashList, TrashStatus, UnreadableRecord,
+    Version, VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeEvent, VolumeList,
+    VolumeLocation, VolumeRecovery, VolumeReply, VolumeRequest, VolumeState, VolumeStatus,
 };
-pub use connections::{ConnectionGroup, ConnectionOutcome, MovePreview};
-pub use error::{ApiError, ErrorCode};
-pub use events::{EventEntry, EventList, EventQuery};
-pub use export::{ExportEvent, ExportRequest, Exported};
-pub use https::{HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
-pub use local_data::{LocalData, LocalDataList};
-pub use log_directory::LogDirectory;
-pub use members::ReplaceRequest;
-pub use names::{ClusterNames, ProjectNames, VolumeLocation};
-pub use network::{NetworkContainer, NetworkStatus, RangeRequest};
-pub use nodes::{
-    NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeOperations,
-    NodeRemove, NodeRemoved, NodeState, NodeVolume,
+pub use flocker_documents::{
+    bundles, conflicts, dns, error, events, export, https, placement, projects, promote, recovery,
+    releases, requests, revisions, routes, secrets, services, status, volumes,
 };
-pub use notifications::{NotifyRequest, ReceiverKind, ReceiverList, ReceiverStatus};
-pub use operation_records::OperationRecord;
-pub use placement::{
-    Availability, MarkRequest, PlacementEvent, PlacementReport, PlacementRequest, PlannedMove,
-    RebalanceMode,
-};
-pub use problems::{Problem, ProblemId, ProblemKind, StatusReport, Subject};
-pub use projects::{
-    CloneSource, DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
-};
-pub use promote::{PromoteRequest, Promoted};
-pub use recovery::{RecoveryPlan, VolumeRecovery};
-pub use releases::{ProjectHistory, ReleaseEntry, ReleaseReply, RestorePointEntry};
-pub use requests::{
-    Change, ChangeKind, ChangedRecord, DeployReply, DeployRequest, Destination, Forecast,
-    MoveEvent, MoveReport, MoveRequest, Progress, Removed, ServiceList, StepState, Version,
-    VolumeList,
-};
-pub use revisions::{RevisionEntry, RevisionList, RollbackRequest};
-pub use routes::{RouteChanged, RouteList, RouteRequest};
-pub use secrets::{SecretChanged, SecretList, SecretReply, SecretRequest, SecretStatus};
-pub use services::{
-    FieldChange, InstanceStats, PlanReply, PlannedChange, ServiceChanged, ServiceDetails,
-    ServiceEvent, ServiceFailure, ServiceReply, ServiceRequest, ServiceStats, Setting,
-};
-pub use status::{
-    Attention, BranchStatus, ClusterStatus, InstanceStatus, Liveness, NodeStatus, OperationStatus,
-    PoolStatus, ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Severity, SpaceUsed,
-    Status, VolumeState, VolumeStatus,
-};
-pub use tokens::{
-    TokenCreate, TokenCreated, TokenList, TokenOperations, TokenRevoke, TokenState, TokenStatus,
-    TokensRevoked,
-};
-
-pub use volumes::{
-    BranchEntry, BranchList, CopyCheck, DiffReport, EntryKind, FileChange, FileEntry, FilePath,
-    FileRequest, Listing, SnapshotEntry, SnapshotList, Totals, TrashList, TrashStatus,
-    VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest,
-};
+pub use nodes::NodeOperations;
+pub use tokens::TokenOperations;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::Name;
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -401,28 +343,4 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// The agent's version.
     async fn version(&self) -> Version;
-}
-
-/// A JSON document with a schema name and version. Within one version, fields are only added.
-pub trait Schema {
-    /// For example `flocker.status/1`.
-    const SCHEMA: &'static str;
-}
-
-/// A document together with its schema's name, as it is written.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Envelope<T> {
-    /// The schema's name.
-    pub schema: String,
-    /// The document.
-    #[serde(flatten)]
-    pub body: T,
-}
-
-impl<T: Schema> Envelope<T> {
-    /// The document in its envelope.
-    pub fn new(body: T) -> Self {
-        Self { schema: T::SCHEMA.to_owned(), body }
-    }
 }

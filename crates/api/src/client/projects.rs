@@ -7,11 +7,11 @@ use flocker_model::RestartPolicy;
 use http::Method;
 
 use super::{Client, Effect};
-use crate::backups::BackupStatus;
+use crate::BackupStatus;
+use crate::ClusterNames;
+use crate::LocalDataList;
 use crate::bundles::{BundleReply, BundleRequest};
 use crate::error::{ApiError, ErrorCode};
-use crate::local_data::LocalDataList;
-use crate::names::ClusterNames;
 use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 use crate::releases::{ProjectHistory, ReleaseReply};
 use crate::requests::DeployReply;

@@ -5,17 +5,17 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 use super::{Client, Effect, MAX_DOCUMENT, Reply};
+use crate::MovePreview;
 use crate::TRANSFER_PROTOCOL;
 use crate::attach::{AttachRequest, Duplex, PROTOCOL};
-use crate::connections::MovePreview;
 use crate::error::ApiError;
 use crate::https::{HttpsAccount, HttpsRequest, HttpsStatus};
-use crate::network::{NetworkStatus, RangeRequest};
 use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
 use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
 use crate::secrets::{SecretReply, SecretRequest};
 use crate::services::{PlanReply, ServiceEvent, ServiceReply, ServiceRequest};
+use crate::{NetworkStatus, RangeRequest};
 use crate::{Promoted, ReplaceRequest};
 use flocker_manifest::Deployment;
 
