@@ -3,6 +3,8 @@
 use std::str::FromStr;
 
 use flocker_base::WallTime;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 mod zoned;
 
@@ -126,7 +128,7 @@ impl Schedule {
         let has = |bits: u64, value: u64| bits >> value & 1 == 1;
         let first = time.as_millis() / MINUTE_MS + 1;
         let days = (first / DAY_MINUTES..).take(HORIZON_DAYS).filter(|day| {
-            let (month, date) = month_and_day(*day);
+            let Some((month, date)) = month_and_day(*day) else { return false };
             // 1970 began on a Thursday.
             let (date, weekday) = (has(self.days, date), has(self.weekdays, (day + 4) % 7));
             has(self.months, month)
@@ -140,18 +142,14 @@ impl Schedule {
 }
 
 /// The date of a day that is counted from 1970. The calendar repeats after 400 years.
-fn month_and_day(day: u64) -> (u64, u64) {
-    let leap_day =
-        |year: u64| u64::from(year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 }));
-    let (mut left, mut year, mut month) = (day % 146_097, 1970, 1);
-    while let Some(rest) = left.checked_sub(365 + leap_day(year)) {
-        (left, year) = (rest, year + 1);
-    }
-    for length in [31, 28 + leap_day(year), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        let Some(rest) = left.checked_sub(length) else { break };
-        (left, month) = (rest, month + 1);
-    }
-    (month, left + 1)
+fn month_and_day(day: u64) -> Option<(u64, u64)> {
+    let midnight = timestamp(day % 146_097 * DAY_MINUTES * MINUTE_MS)?;
+    let date = TimeZone::UTC.to_datetime(midnight);
+    Some((date.month().try_into().ok()?, date.day().try_into().ok()?))
+}
+
+fn timestamp(millis: u64) -> Option<Timestamp> {
+    Timestamp::from_millisecond(i64::try_from(millis).ok()?).ok()
 }
 
 #[cfg(test)]

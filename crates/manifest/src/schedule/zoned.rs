@@ -6,7 +6,7 @@ use flocker_base::WallTime;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::{DAY_MINUTES, InvalidSchedule, MAX_BYTES, MINUTE_MS, Schedule};
+use super::{DAY_MINUTES, InvalidSchedule, MAX_BYTES, MINUTE_MS, Schedule, timestamp};
 
 /// A [`Schedule`] that may begin with `CRON_TZ=ZONE` or `TZ=ZONE`. Without one, it is in UTC.
 ///
@@ -80,10 +80,6 @@ impl ZonedSchedule {
         let change = zone.following(earlier).next()?.timestamp();
         Some([(!is_hourly).then_some(change), None])
     }
-}
-
-fn timestamp(millis: u64) -> Option<Timestamp> {
-    Timestamp::from_millisecond(i64::try_from(millis).ok()?).ok()
 }
 
 #[cfg(test)]
