@@ -1,4 +1,7 @@
 //! Cron expressions. Pure.
+//!
+//! `croner` 5.1 does not fit: it leaves Sunday out of the weekdays `1/2`, its errors do not name the field, and it
+//! drops a run that a clock change moves past midnight to a day that the schedule does not select.
 
 use std::str::FromStr;
 
@@ -167,6 +170,7 @@ mod tests {
             ("* * * * *", "2026-12-31 23:59", "2027-01-01 00:00"),
             ("5/20 9-17 * * MON-fri", "2027-01-01 17:45", "2027-01-04 09:05"),
             ("0 0 * * 7", "2027-01-01 00:00", "2027-01-03 00:00"),
+            ("0 0 * * 1/2", "2027-01-01 00:00", "2027-01-03 00:00"),
             ("0 0 * * sat-sun", "2027-01-02 00:00", "2027-01-03 00:00"),
             ("0 0 13 * fri", "2027-01-08 00:00", "2027-01-13 00:00"),
             ("0 0 */2 * fri", "2027-01-01 00:00", "2027-01-15 00:00"),

@@ -1,6 +1,7 @@
 //! Splitting a command line into words as a POSIX shell does, without any expansion.
 //!
-//! `shlex` does not fit: it drops everything from a word that starts with `#`, which Compose passes on.
+//! `shlex` and `shell-words` do not fit: they drop the rest of the line from a word that starts with `#`, which
+//! Compose passes on. `shellwords` does not join a line that ends with a backslash to the next.
 
 /// The words, or what is not closed.
 ///
@@ -71,6 +72,8 @@ mod tests {
             ("x'y'\"z\"", &["xyz"]),
             ("  ", &[]),
             ("bot --channel #ops -v", &["bot", "--channel", "#ops", "-v"]),
+            ("a \\\n b", &["a", "b"]),
+            ("a\r\nb", &["a", "b"]),
         ] {
             assert_eq!(split(line).expect(line), words, "{line}");
         }

@@ -96,6 +96,7 @@ mod tests {
             ("TZ=Europe/Berlin 30 2 * * *", "10-31 01:10, 11-01 01:30"),
             ("TZ=Europe/Berlin 0,30 2,3 * * *", "03-28 00:00, 03-28 01:00, 03-28 01:30"),
             ("TZ=America/Santiago @daily", "09-04 04:00, 09-05 04:00, 09-06 03:00"),
+            ("TZ=America/Nuuk 30 23 * * sat", "03-27 00:00, 03-28 01:00, 04-04 00:30"),
             ("TZ=Asia/Kolkata 0 1 * * mon", "01-01 00:00, 01-03 19:30"),
         ] {
             let schedule: ZonedSchedule = text.parse().expect(text);
