@@ -80,6 +80,8 @@ mod snapshot;
 mod state;
 pub mod takeover;
 mod telemetry;
+#[cfg(test)]
+mod tests;
 mod volume;
 pub(crate) mod wiring;
 

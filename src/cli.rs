@@ -32,6 +32,8 @@ mod progress;
 mod remote;
 mod spellings;
 pub mod storage;
+#[cfg(test)]
+mod tests;
 
 use crate::api::{ApiError, ErrorCode};
 use args::{Cli, Command};

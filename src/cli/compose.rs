@@ -110,6 +110,18 @@ fn parse(words: Vec<OsString>) -> Result<Cli, Ended> {
     })
 }
 
+/// The parser, for snapshots of its help.
+#[cfg(test)]
+pub(super) fn command() -> clap::Command {
+    <Cli as clap::CommandFactory>::command()
+}
+
+/// Why these words cannot be parsed, for snapshots of the errors.
+#[cfg(test)]
+pub(super) fn refusal(words: Vec<OsString>) -> Option<Ended> {
+    parse(words).err()
+}
+
 async fn begin(global: Global, socket_flag: bool, cli: Cli) -> Result<(), Ended> {
     let mut options =
         deploy::options(cli.project_name.as_deref().or(global.project_name.as_deref()))?;

@@ -15,6 +15,7 @@ mod ensembles;
 mod groups;
 mod guesses;
 mod network;
+mod output;
 mod shared;
 
 #[derive(Default)]

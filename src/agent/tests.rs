@@ -1,0 +1,3 @@
+//! Tests of whole agents that belong to no single feature.
+
+mod output;
