@@ -1,43 +1,24 @@
 //! The agent: starts the node's components and tasks, and stops them. It decides nothing about a
 //! volume, a service or a lease.
 //!
-//! | To follow | Start in |
+//! | module | responsibility |
 //! |---|---|
-//! | a deployment | `operations/deployment`, then `deploy` |
-//! | a planned move | `migration/start`, then `migration` |
-//! | a drain, or rebalancing | `api/drain`, `migration/relocate`, `migration/relief` |
-//! | a failover | `volume/failover`, `volume/reconcile`, then `volume/executor` |
-//! | a route | `routing` (the table), `ingress` (the ports), `api/routes` (edits) |
-//! | a connection between containers | `network`, then `network/connections` |
-//! | a backup, or a restore | `backup`, `operations/transfer/backups` |
-//! | a stateless service | `service/stateless` |
-//! | a database that replicates itself | `deploy/project/ensembles`, then `service/turns` |
-//! | a volume group | `deploy/project/groups`, then `volume/group` |
-//! | a job, or `depends_on` | `state/lifecycle`, `service/progress` |
+//! | `wiring` | builds the context, and lists the tasks in the order of their start |
+//! | `api`, `peer`, `plugin` | dispatch the requests of clients, of other agents and of Docker |
+//! | `resumption` | hands each interrupted operation to its feature |
+//! | `diagnosis`, `telemetry` | assemble the status and the metrics from all features |
+//! | `maintenance` | looks after disks, clocks, retention and removed nodes |
+//! | `features`, `platform` | the contexts of all features; what a simulation replaces |
 //!
 //! A module may import only from the lines below its own. Modules on one line are independent.
 //!
 //! ```layers
-//! wiring
+//! wiring in_process
 //! peer plugin
 //! api
-//! operations
-//! diagnosis
-//! maintenance
-//! snapshot
-//! migration backup
-//! restore_point
-//! volume
-//! service
-//! catalog ingress network telemetry
-//! context
-//! state
-//! node
-//! deploy
-//! routing
-//! rpc config
-//! placement
-//! api_token finding model takeover
+//! diagnosis maintenance resumption telemetry
+//! features
+//! platform released
 //! ```
 
 use std::io::Write as _;
@@ -46,84 +27,63 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use flocker_agent::context::Context;
+use flocker_agent::names::{LOG_NAMES, Names};
+use flocker_agent::network;
+use flocker_agent::node::address::Advertised;
+use flocker_agent::node::control_plane::{self, ControlPlane, ControlThread};
+use flocker_agent::node::docker::DockerStatus;
+pub use flocker_agent::node::program::{ProgramCall, ProgramRunner};
+use flocker_agent::node::setup::Setup;
+use flocker_agent::node::state_dir::StateDir;
+use flocker_agent::node::storage::Storage;
+use flocker_agent::node::{self};
+pub use flocker_agent::service::deadlines::OpenEngine;
+use flocker_agent::service::deadlines::{self, Fencing};
+use flocker_agent::volume::hooks::HookState;
+pub use flocker_floating::interfaces::Interfaces;
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
+use flocker_moves::migration::{self, evacuate};
+use flocker_protocol::config::{ApiListener, UpOptions};
 use flocker_replicate::btrfs::Pool;
+pub use flocker_restic::{BackupCall, BackupStore};
+use flocker_tasks::supervisor::{BackOff, Supervisor};
 use futures_util::future::LocalBoxFuture;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt as _, SeedableRng as _};
 
 mod api;
-pub(crate) mod api_token;
-mod backup;
-mod catalog;
-pub mod config;
-mod context;
-pub mod deploy;
 mod diagnosis;
-mod finding;
-mod ingress;
+mod features;
+mod in_process;
 mod maintenance;
-mod migration;
-mod model;
-mod network;
-mod node;
-mod operations;
 mod peer;
-mod placement;
+mod platform;
 mod plugin;
-mod restore_point;
-mod routing;
-pub mod rpc;
-mod service;
-mod snapshot;
-mod state;
-pub mod takeover;
+mod released;
+mod resumption;
 mod telemetry;
-#[cfg(test)]
-mod tests;
-mod volume;
-pub(crate) mod wiring;
+mod wiring;
 
 #[cfg(test)]
 pub(crate) use wiring::testing;
 
+use crate::agent::features::Features;
 use crate::api::socket::ApiSocket;
 use crate::api::{ApiError, ErrorCode};
 use crate::guard::{Guard, GuardStatus};
-use crate::names::{LOG_NAMES, Names};
-pub use crate::restic::{BackupCall, BackupStore};
-use crate::supervisor::{BackOff, Supervisor};
+pub use crate::released::config;
 use api::AgentOperations;
 use api::listener::Listener;
 use api::tokens::TokenContext;
-use config::{ApiListener, UpOptions};
-use context::Context;
-#[cfg(target_env = "gnu")]
-pub(crate) use maintenance::heap::configure as configure_heap;
-pub(crate) use maintenance::pool::PoolFailed;
-use migration::evacuate;
-use node::address::Advertised;
-use node::control_plane::{self, ControlPlane, ControlThread};
-use node::docker::DockerStatus;
-pub use node::interfaces::Interfaces;
-pub use node::platform::{OpenEngine, Platform};
-pub use node::program::{ProgramCall, ProgramRunner};
-use node::setup::Setup;
-use node::state_dir::StateDir;
-use node::storage::Storage;
+pub(crate) use in_process::InProcess;
+use maintenance::pool::PoolFailed;
 use peer::rpc_server::RpcServer;
-use service::deadlines::{self, Fencing};
-use volume::hooks::HookState;
+pub use platform::Platform;
+pub use released::*;
 use wiring::build_context;
 use wiring::tasks::Resources;
-
-// The paths under which these modules were first released.
-pub use diagnosis::status;
-pub use node::map_repair as repair;
-pub use placement::{allocate, repair as mending, voters as voting};
-pub use state::quiesce as stillness;
-pub use volume::reconcile;
 
 /// Time for each task to end when the agent stops.
 const STOP_EACH: Duration = Duration::from_secs(3);
@@ -191,7 +151,7 @@ enum End {
 }
 
 struct Agent {
-    cx: Arc<Context>,
+    cx: Arc<Features>,
     guard: Guard,
     /// The control address that peers are told.
     address: SocketAddr,
@@ -216,7 +176,7 @@ fn is_new_cluster(cx: &Context, state_dir: &StateDir, options: &UpOptions) -> bo
 }
 
 fn operations(
-    cx: &Arc<Context>,
+    cx: &Arc<Features>,
     state_dir: &StateDir,
     plane: &ControlPlane,
     own_address: SocketAddr,
@@ -244,7 +204,13 @@ impl Agent {
         let http = bind_http(options.http)?;
         let tls = api.map(Listener::bind).transpose()?;
         let state_dir = StateDir::open(options, &*clock, &mut random).await?;
-        let storage = Storage::open(&state_dir.folder, options, state_dir.db.store_id(), platform)?;
+        let storage = Storage::open(
+            &state_dir.folder,
+            options,
+            state_dir.db.store_id(),
+            &clock,
+            platform.backend.as_ref(),
+        )?;
         let supervisor = Supervisor::new(Arc::clone(&clock), BackOff::default())
             .map_err(|e| anyhow!("invalid supervisor settings: {e}"))?;
         let rpc_server = Arc::new(RpcServer::new(tokio::runtime::Handle::current()));
@@ -276,7 +242,8 @@ impl Agent {
             &state_dir,
             &plane,
             &supervisor,
-            platform,
+            &clock,
+            platform.engine.as_ref(),
             fencing,
         );
         let stores = (&state_dir, &storage);
@@ -310,15 +277,15 @@ impl Agent {
     fn greet(&self, options: &UpOptions) {
         let cx = &self.cx;
         tracing::info!(
-            node = %cx.name, region = %cx.region, store = %cx.me,
-            cluster = %cx.cluster, control = %self.address, "the agent is up"
+            node = %cx.name, region = %cx.node.region, store = %cx.me,
+            cluster = %cx.node.cluster, control = %self.address, "the agent is up"
         );
         let mut text = format!(
             "{} is up in region {} (cluster {})\n  control {}  data {}/udp  http {}\n  socket {}\n  \
              volumes on {}\n",
             cx.name,
-            cx.region,
-            cx.cluster.short(),
+            cx.node.region,
+            cx.node.cluster.short(),
             self.address,
             options.data_port,
             options.http.map_or_else(|| "off".to_owned(), |h| h.to_string()),
@@ -337,7 +304,8 @@ impl Agent {
 
     /// Waits for a reason to stop; an error if it is not a wish.
     async fn wait(&mut self, options: &UpOptions) -> Result<End> {
-        use tokio::signal::unix::{SignalKind, signal};
+        use tokio::signal::unix::SignalKind;
+        use tokio::signal::unix::signal;
         let mut int = signal(SignalKind::interrupt()).context("cannot install a signal handler")?;
         let mut term =
             signal(SignalKind::terminate()).context("cannot install a signal handler")?;
@@ -364,7 +332,7 @@ impl Agent {
     }
 
     async fn stop(mut self, hand_over: bool) {
-        let _locks = evacuate::evacuate(&self.cx, hand_over).await;
+        let _locks = evacuate::evacuate(&self.cx.moves, hand_over).await;
         let aborted = self.supervisor.shutdown(STOP_EACH).await;
         if !aborted.is_empty() {
             tracing::warn!(?aborted, "some tasks did not stop in time");
@@ -390,3 +358,6 @@ fn bind_http(address: Option<SocketAddr>) -> Result<Option<(SocketAddr, StdListe
     let bound = listener.local_addr().context("cannot use the HTTP socket")?;
     Ok(Some((bound, listener)))
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,7 @@
 //! the streams of btrfs and what clients say to the proxy, whose crates know no fuzzer. For the fuzzer and for tests; never part of a
 //! running node.
 
+use flocker_agent::rpc;
 use flocker_base::{BootTime, Epoch, Incarnation, Name, ServiceId, VolumeId};
 use flocker_gossip::model::SecretName;
 use flocker_network::fuzzing as network;
@@ -12,14 +13,14 @@ use flocker_replicate::btrfs::fuzzing as btrfs;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::agent::rpc;
 use crate::api::{
     ApiError, DeployRequest, Destination, ExportRequest, MoveEvent, MoveRequest, NodeLabel,
     NodeRemove, SecretRequest, Status, TokenCreate, TokenRevoke,
 };
 use crate::engine::ProcessGroup;
 use crate::guard::wire::{self, Extension, Phase, Protected, WireError};
-use crate::manifest::{self, Deployment, SecretValue};
+use crate::manifest;
+use crate::manifest::{Deployment, SecretValue};
 
 mod compose;
 

@@ -101,6 +101,14 @@ class PublicApi(TestCase):
                 self.assertIn(report, result.stdout)
                 self.assertEqual(result.returncode, 1)
 
+    def test_a_hidden_method_is_released_only_in_a_released_crate(self) -> None:
+        hidden = ITEMS.replace("pub fn cost", "#[doc(hidden)] pub fn cost")
+        fact = "flocker::Plan::cost is fn(self: &Self) -> u32"
+        self.write("flocker", f"mod inner {{ pub use flocker_model::Id; {hidden} }}{FACADE}")
+        self.assertIn(fact, self.record())
+        self.split(hidden)
+        self.assertNotIn(fact, self.record())
+
     def test_a_broken_link_in_an_internal_crate_is_reported(self) -> None:
         self.split(ITEMS)
         self.record()

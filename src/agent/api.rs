@@ -1,45 +1,40 @@
-//! The server side of the local API. It dispatches each request to `operations`, `diagnosis` or a child module.
+//! The server side of the local API. It dispatches each request to its feature, or to a child module.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_agent::catalog::browse;
+use flocker_agent::context::lookup::{self, find_service, remote_master};
+use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
+use flocker_agent::context::{admission, operation};
+use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::secrets;
+use flocker_agent::state::operation_records::Kind;
 use flocker_base::Name;
 use flocker_gossip::model::ProjectSpec;
-use tokio::sync::mpsc;
-
-mod addresses;
-mod dns;
-mod drain;
-pub(crate) mod exec;
-mod https;
-mod id_prefix;
-pub(crate) mod listener;
-mod moves;
-mod network;
-mod nodes;
-mod placement;
-mod routes;
-pub(crate) mod tokens;
-
-use crate::agent::catalog::browse;
-use crate::agent::context::Context;
-use crate::agent::context::lookup::{self, find_service, remote_master};
-use crate::agent::context::operation;
-use crate::agent::context::rpc_client::{call_peer, unexpected_reply};
-use crate::agent::deploy;
-use crate::agent::diagnosis::{conflicts, mesh_status, notifications};
-use crate::agent::migration::start::{mounted, resolve_move};
-use crate::agent::migration::{connections, estimate, promote};
-use crate::agent::operations::deployment::rules::Rules;
-use crate::agent::operations::deployment::{
+use flocker_moves::migration::start::{mounted, resolve_move};
+use flocker_moves::migration::{connections, estimate, promote};
+use flocker_moves::requests::moves::move_service;
+use flocker_moves::requests::placement;
+use flocker_plan::deploy;
+use flocker_releases::deployment::rules::Rules;
+use flocker_releases::deployment::{
     self, bundles, existing, image_pins, project_removal, projects, remove,
 };
-use crate::agent::operations::{admission, revisions, secrets, services, transfer, volumes};
-use crate::agent::rpc::{Reply, Request};
-use crate::agent::snapshot::export;
-use crate::agent::state::backups;
-use crate::agent::state::operation_records::Kind;
+use flocker_releases::{revisions, services};
+use flocker_snapshots::export;
+use tokio::sync::mpsc;
+
+pub(crate) mod exec;
+pub(crate) mod listener;
+mod network;
+mod nodes;
+pub(crate) mod tokens;
+pub(crate) mod volumes;
+
+use crate::agent::diagnosis::{conflicts, mesh_status};
+use crate::agent::features::Features;
 use crate::api::dns::{DnsRequest, DnsStatus};
 use crate::api::https::HttpsAccount;
 use crate::api::{
@@ -54,12 +49,11 @@ use crate::api::{
     VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
-use moves::move_service;
 
 /// The agent's operations.
 #[derive(Clone)]
 pub(crate) struct AgentOperations {
-    pub(crate) cx: Arc<Context>,
+    pub(crate) cx: Arc<Features>,
     /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
     pub(crate) authority: ([u8; 32], bool),
     pub(crate) tokens: tokens::TokenContext,
@@ -109,11 +103,13 @@ impl Operations for AgentOperations {
     }
 
     async fn backups(&self) -> Result<crate::api::BackupStatus, ApiError> {
-        Ok(backups::report::status(&self.cx.map_view(), self.cx.clock.wall()))
+        Ok(flocker_backup::diagnosis::status(&self.cx.map_view(), self.cx.clock.wall()))
     }
 
     async fn local_data(&self) -> Result<crate::api::LocalDataList, ApiError> {
-        Ok(super::state::local_data::listed(&self.cx.map_view()).map(|(.., data)| data).collect())
+        Ok(flocker_records::local_data::listed(&self.cx.map_view())
+            .map(|(.., data)| data)
+            .collect())
     }
 
     async fn names(&self) -> Result<ClusterNames, ApiError> {
@@ -231,7 +227,7 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        move_service(&self.cx, request, (false, None), &progress).await
+        move_service(&self.cx.moves, request, (false, None), &progress).await
     }
 
     async fn force_move(
@@ -239,7 +235,7 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        move_service(&self.cx, request, (true, None), &progress).await
+        move_service(&self.cx.moves, request, (true, None), &progress).await
     }
 
     async fn placement(
@@ -247,7 +243,7 @@ impl Operations for AgentOperations {
         request: PlacementRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<PlacementReport, ApiError> {
-        Box::pin(placement::handle(&self.cx, request, &progress)).await
+        Box::pin(placement::handle(&self.cx.moves, request, &progress)).await
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, ApiError> {
@@ -259,23 +255,23 @@ impl Operations for AgentOperations {
     }
 
     async fn address(&self, request: AddressRequest) -> Result<AddressList, ApiError> {
-        addresses::handle(&self.cx, request).await
+        flocker_floating::requests::handle(&self.cx, request).await
     }
 
     async fn notify(&self, request: NotifyRequest) -> Result<ReceiverList, ApiError> {
-        notifications::handle(&self.cx, request).await
+        flocker_notifications::handle(&self.cx, request).await
     }
 
     async fn dns(&self, request: DnsRequest) -> Result<DnsStatus, ApiError> {
-        dns::handle(&self.cx, request).await
+        flocker_routes::dns::requests::handle(&self.cx.routing, request).await
     }
 
     async fn https_account(&self, request: HttpsAccount) -> Result<HttpsStatus, ApiError> {
-        https::enable(&self.cx, request).await
+        flocker_routes::acme::requests::enable(&self.cx.routing, request).await
     }
 
     async fn https(&self, request: HttpsRequest) -> Result<HttpsStatus, ApiError> {
-        https::handle(&self.cx, request).await
+        flocker_routes::acme::requests::handle(&self.cx.routing, request).await
     }
 
     async fn network(&self, change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
@@ -283,11 +279,11 @@ impl Operations for AgentOperations {
     }
 
     async fn replace(&self, request: ReplaceRequest) -> Result<Promoted, ApiError> {
-        crate::agent::migration::replace::run(&self.cx, request).await
+        flocker_moves::migration::replace::run(&self.cx, request).await
     }
 
     async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
-        routes::handle(&self.cx, request)
+        flocker_routes::requests::handle(&self.cx, request)
     }
 
     async fn export(
@@ -303,7 +299,7 @@ impl Operations for AgentOperations {
     }
 
     async fn transfer(&self, stream: Box<dyn Duplex>, stop: tokio_util::sync::CancellationToken) {
-        Box::pin(transfer::serve(&self.cx, stream, stop)).await;
+        Box::pin(flocker_transfers::serve(&self.cx, stream, stop)).await;
     }
 
     async fn volume(
@@ -331,7 +327,7 @@ impl Operations for AgentOperations {
     }
 
     async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
-        Ok(ClusterStatus { id: self.cx.cluster })
+        Ok(ClusterStatus { id: self.cx.node.cluster })
     }
 
     async fn version(&self) -> Version {

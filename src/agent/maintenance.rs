@@ -11,41 +11,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::context::capabilities::Capability;
+use flocker_agent::context::rpc_client::call_peer;
+use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::service::updates::keep_snapshots;
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, VolumeId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{PlacementState, VolumeSpec};
 use flocker_replicate::{BackendError, Destroy, Scale};
+use flocker_snapshots::clone;
+use flocker_tasks::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) mod acme;
-mod clock_drift;
-pub(crate) mod compose_return;
-mod disk_health;
-pub(crate) mod dns;
-mod event_history;
+pub(crate) mod clock_drift;
+pub(crate) mod disk_health;
+pub(crate) mod event_history;
 #[cfg(target_env = "gnu")]
-pub(super) mod heap;
-pub(crate) mod local_data;
+pub(crate) mod heap;
 pub(crate) mod node_removal;
 pub(crate) mod pairs;
 pub(crate) mod pool;
-mod reachability;
-mod route_conflicts;
-mod service_health;
-mod shared_storage;
-mod space;
-mod wall_clock;
+pub(crate) mod reachability;
+pub(crate) mod service_health;
+pub(crate) mod shared_storage;
+pub(crate) mod space;
+pub(crate) mod wall_clock;
 
-use crate::agent::context::Context;
-use crate::agent::context::capabilities::Capability;
-use crate::agent::context::rpc_client::call_peer;
-use crate::agent::migration::{relief, relocate};
-use crate::agent::rpc::{Reply, Request};
-use crate::agent::service::updates::keep_snapshots;
-use crate::agent::snapshot::clone;
-use crate::supervisor::Supervisor;
-use crate::task::spawn_blocking;
 use wall_clock::WallClockCheck;
 
 /// Time between two looks.
@@ -58,41 +51,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limits that were handed to the storage.
 type Limits = HashMap<VolumeId, (Option<u64>, Option<Epoch>)>;
 
-/// Has the node see to it for as long as the agent runs.
-pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    let [one, disk, clock, peers, services, routes] = [0; 6].map(|_| Arc::clone(cx));
-    supervisor.spawn("upkeep", move |stop| run(Arc::clone(&one), stop));
-    supervisor.spawn("disk", move |stop| disk_health::watch_disk(Arc::clone(&disk), stop));
-    #[cfg(target_env = "gnu")]
-    supervisor.spawn("heap", heap::run);
-    let [pool, sizes] = [0; 2].map(|_| Arc::clone(cx));
-    supervisor.spawn("pool", move |stop| space::watch_pool(Arc::clone(&pool), stop));
-    supervisor.spawn("sizes", move |stop| space::measure_volumes(Arc::clone(&sizes), stop));
-    let [events, shared] = [0; 2].map(|_| Arc::clone(cx));
-    supervisor.spawn("event sharing", move |stop| event_history::share(Arc::clone(&shared), stop));
-    supervisor.spawn("event history", move |stop| event_history::run(Arc::clone(&events), stop));
-    crate::agent::backup::spawn(supervisor, cx);
-    let files = Arc::clone(cx);
-    supervisor.spawn("local data", move |stop| local_data::run(Arc::clone(&files), stop));
-    let compose = Arc::clone(cx);
-    supervisor.spawn("compose", move |stop| compose_return::watch(Arc::clone(&compose), stop));
-    let shares = Arc::clone(cx);
-    supervisor.spawn("shared storage", move |stop| shared_storage::run(Arc::clone(&shares), stop));
-    let certificates = Arc::clone(cx);
-    supervisor.spawn("acme", move |stop| acme::run(Arc::clone(&certificates), stop));
-    let records = Arc::clone(cx);
-    supervisor.spawn("dns", move |stop| dns::run(Arc::clone(&records), stop));
-    supervisor.spawn("clock", move |stop| clock_drift::watch(Arc::clone(&clock), stop));
-    supervisor.spawn("peers", move |stop| reachability::watch(Arc::clone(&peers), stop));
-    supervisor
-        .spawn("service health", move |stop| service_health::watch(Arc::clone(&services), stop));
-    supervisor.spawn("routes", move |stop| route_conflicts::watch(Arc::clone(&routes), stop));
-    let [moves, load] = [0; 2].map(|_| Arc::clone(cx));
-    supervisor.spawn("relocation", move |stop| relocate::run(Arc::clone(&moves), stop));
-    supervisor.spawn("pressure", move |stop| relief::run(Arc::clone(&load), stop));
-}
-
-async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+/// Applies retention and size limits, and purges the trash.
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut limits, mut wall) = (Limits::new(), WallClockCheck::default());
@@ -183,7 +143,7 @@ async fn limit(cx: &Arc<Context>, spec: &VolumeSpec, limits: &mut Limits) {
     let (id, wanted) = (spec.id, spec.policy.size_limit);
     let known = limits.get(&id).copied();
     // A copy may be made anew between two looks: one that becomes writable is told again.
-    let writable = cx.promoted.epoch(id);
+    let writable = cx.volumes.promoted.epoch(id);
     let held = cx.replicator.head(id).is_some() || writable.is_some();
     // Nothing was ever said of a volume without a limit, unless an earlier agent did.
     if !held {
@@ -289,7 +249,7 @@ async fn sweep(cx: &Arc<Context>, view: &MapView) {
         match gone {
             Ok(Ok(())) => {
                 tracing::info!(volume = %id, "removed the local replica of a purged volume");
-                if let Err(error) = cx.promoted.clear(id) {
+                if let Err(error) = cx.volumes.promoted.clear(id) {
                     tracing::warn!(
                         volume = %id,
                         %error,

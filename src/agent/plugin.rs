@@ -17,6 +17,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use flocker_agent::context::Context;
+use flocker_snapshots::context::SnapshotContext;
+use flocker_tasks::supervisor::Supervisor;
+use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -31,11 +35,8 @@ mod readers;
 mod shadows;
 mod volumes;
 
-use crate::agent::context::Context;
 use crate::api::socket::ApiSocket;
 use crate::engine::docker;
-use crate::supervisor::Supervisor;
-use crate::task::{SpawnBoxed as _, spawn_blocking};
 use protocol::{Call, MAX_BYTES, Reply, Request};
 use readers::Readers;
 use shadows::Shadows;
@@ -61,7 +62,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const KIND: &str = "application/vnd.docker.plugins.v1.1+json";
 
 /// Serves the plugin for as long as there is a Docker that may ask.
-pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<SnapshotContext>) {
     let Some(socket) = cx.docker_volumes.socket.clone() else { return };
     let cx = Arc::clone(cx);
     supervisor.spawn("docker plugin", move |stop| {
@@ -100,7 +101,7 @@ async fn forget_lost_mounts(cx: &Arc<Context>) {
     }
 }
 
-async fn maintain_aliases(cx: &Arc<Context>, readers: &Readers) {
+async fn maintain_aliases(cx: &Arc<SnapshotContext>, readers: &Readers) {
     let mut shadows = Shadows::new(cx.clock.wall());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -112,7 +113,7 @@ async fn maintain_aliases(cx: &Arc<Context>, readers: &Readers) {
     }
 }
 
-async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
+async fn run(cx: &Arc<SnapshotContext>, path: &Path, stop: &CancellationToken) {
     let mut told = false;
     loop {
         // Docker makes this folder before it starts a container that may need a volume.
@@ -146,7 +147,7 @@ async fn run(cx: &Arc<Context>, path: &Path, stop: &CancellationToken) {
 }
 
 async fn serve(
-    cx: &Arc<Context>,
+    cx: &Arc<SnapshotContext>,
     readers: &Arc<Readers>,
     socket: ApiSocket,
     stop: &CancellationToken,
@@ -169,7 +170,7 @@ async fn serve(
     }
 }
 
-async fn connection(cx: Arc<Context>, readers: Arc<Readers>, stream: UnixStream) {
+async fn connection(cx: Arc<SnapshotContext>, readers: Arc<Readers>, stream: UnixStream) {
     let service = service_fn(move |request| {
         let (cx, readers) = (Arc::clone(&cx), Arc::clone(&readers));
         async move { Ok::<_, Infallible>(answer(&cx, &readers, request).await) }
@@ -185,7 +186,11 @@ async fn connection(cx: Arc<Context>, readers: Arc<Readers>, stream: UnixStream)
     }
 }
 
-async fn answer(cx: &Arc<Context>, readers: &Readers, request: HttpRequest<Incoming>) -> Response {
+async fn answer(
+    cx: &Arc<SnapshotContext>,
+    readers: &Readers,
+    request: HttpRequest<Incoming>,
+) -> Response {
     let call = Call::at(request.uri().path()).filter(|_| request.method() == Method::POST);
     let Some(call) = call else { return StatusCode::NOT_FOUND.into_response() };
     let body = axum::body::to_bytes(Body::new(request.into_body()), MAX_BYTES);

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::membership::{Liveness, View};
+use flocker_tasks::supervisor::Supervisor;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -16,9 +17,9 @@ mod expiry_metrics;
 mod metrics;
 mod status_metrics;
 
-use crate::agent::context::Context;
-use crate::supervisor::Supervisor;
 use status_metrics::StatusSource;
+
+use crate::agent::features::Features;
 
 /// The log target of these lines. Measurements filter by it.
 const TARGET: &str = "flocker::agent::observed";
@@ -26,7 +27,7 @@ const TARGET: &str = "flocker::agent::observed";
 /// Starts to tell, if anyone wants to know; figures at `address`, if there is to be one.
 pub(crate) fn spawn(
     supervisor: &Supervisor,
-    cx: &Arc<Context>,
+    cx: &Arc<Features>,
     address: Option<SocketAddr>,
     status: StatusSource,
 ) {

@@ -1,3 +1,18 @@
-//! Tests of whole agents that belong to no single feature.
+//! The tests that start whole agents, by the feature or the layer that they concern. Tests that need no agent are
+//! beside their code, where they run sooner.
 
+mod annotations;
+mod context;
+mod databases;
+mod diagnosis;
+mod moves;
+mod node;
+mod notifications;
 mod output;
+mod pairs;
+mod releases;
+mod routes;
+mod sequences;
+mod service;
+mod transfers;
+mod volume;

@@ -5,43 +5,42 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::context::sessions::Sessions;
+use flocker_agent::context::{LocalNode, PlacementCache, ServiceState, VolumeState};
+use flocker_agent::names::Names;
+use flocker_agent::node::address;
+use flocker_agent::node::bundle_store::BundleStore;
+use flocker_agent::node::certificate::Certificate;
+use flocker_agent::node::control_plane::{ControlPlane, in_use};
+use flocker_agent::node::data_dialer::DataDialer;
+use flocker_agent::node::data_thread::DataThread;
+use flocker_agent::node::image_store::ImageStore;
+use flocker_agent::node::removed::RemovedFlag;
+use flocker_agent::node::state_dir::StateDir;
+use flocker_agent::node::storage::{self, Storage};
+use flocker_agent::routing::config;
+use flocker_agent::state::events::EventLog;
+use flocker_agent::state::readiness::{self, Admitted};
+use flocker_agent::state::{self, docker_volumes, health, locks, promoted, verification};
+use flocker_agent::volume::fence::LeaseFence;
 use flocker_base::Clock;
+use flocker_protocol::config::UpOptions;
 use flocker_proxy::Proxy;
 use flocker_quic::{Endpoint, EndpointConfig, Peers, RequestLane};
 use flocker_replicate::Replicator;
+use flocker_routes::state::Ingress;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
 
 pub(crate) mod tasks;
 
-use crate::agent::config::UpOptions;
-use crate::agent::context::Context;
-use crate::agent::context::sessions::Sessions;
-use crate::agent::node::address;
-use crate::agent::node::bundle_store::BundleStore;
-use crate::agent::node::certificate::Certificate;
-use crate::agent::node::control_plane::{ControlPlane, in_use};
-use crate::agent::node::data_dialer::DataDialer;
-use crate::agent::node::data_thread::DataThread;
-use crate::agent::node::image_store::ImageStore;
-use crate::agent::node::platform::Platform;
-use crate::agent::node::program::Programs;
-use crate::agent::node::removed::RemovedFlag;
-use crate::agent::node::state_dir::StateDir;
-use crate::agent::node::storage::{self, Storage};
-use crate::agent::routing;
-use crate::agent::state::backups::BackupState;
-use crate::agent::state::events::EventLog;
-use crate::agent::state::operations::Moves;
-use crate::agent::state::readiness::Admitted;
-use crate::agent::state::{
-    self, docker_volumes, health, ingress, locks, mounts, promoted, readiness, verification,
-};
-use crate::agent::volume::fence::LeaseFence;
+use crate::agent::features::Features;
+use crate::agent::platform::Platform;
 use crate::engine::Engine;
 use crate::guard::Guard;
-use crate::names::Names;
 
 /// The packets that a peer may leave unacknowledged on a connection for requests.
 const ACK_THRESHOLD: u32 = 8;
@@ -73,28 +72,52 @@ pub(crate) async fn build_context(
     open_engine: impl Future<Output = Result<(Arc<dyn Engine>, Guard, Admitted)>>,
     platform: &Platform,
     mut random: StdRng,
-) -> Result<(Arc<Context>, Guard, (Endpoint, Peers))> {
+) -> Result<(Arc<Features>, Guard, (Endpoint, Peers))> {
     let (clock, wake, masters) = (Arc::clone(&platform.clock), Arc::default(), Arc::default());
     let promoted = Arc::new(promoted::Promoted::open(&state_dir.folder.join("promoted"))?);
     let (endpoint, data_peers, dialer) = data_port(options, state_dir, plane, &clock).await?;
     let fence = Arc::new(LeaseFence::new(plane, &promoted, &masters, &clock, &wake));
     let replicator = replicator(options, storage, fence, &dialer, &clock, random.random())?;
     let (engine, guard, admitted) = open_engine.await?;
+    let node = LocalNode {
+        cluster: state_dir.identity.cluster(),
+        region: state_dir.region.clone(),
+        zone: options.zone.clone(),
+        storage: storage.kind.clone(),
+        host: address::service_address(options.bind),
+        started: clock.boot(),
+        state_directory: state_dir.folder.clone(),
+    };
+    let volumes = VolumeState {
+        locks: locks::VolumeLocks::new(Arc::clone(&wake)),
+        masters,
+        elections: Mutex::default(),
+        promoted,
+        admitted,
+        layout_gate: Arc::default(),
+        snapshotting: Arc::default(),
+        verification: verification::VerificationState::open(&state_dir.folder)?,
+        pins: Mutex::default(),
+        replacement: Mutex::default(),
+    };
+    let services = ServiceState {
+        instances: Mutex::default(),
+        stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
+        readiness: readiness::Readiness::default(),
+        runs: state::runs::Runs::default(),
+        turns: state::turns::Turns::default(),
+        update_failures: state::update_failures::UpdateFailures::default(),
+    };
+    let ingress = Arc::new(Ingress::default());
     let cx = Context {
         dialer: dialer.clone(),
         images: ImageStore::new(&options.docker, dialer.images()),
         bundles: BundleStore::open(&state_dir.folder, dialer.bundles())?,
-        proxy: Proxy::new(routing::config(options), Arc::new(dialer), Arc::clone(&clock)),
+        proxy: Proxy::new(config::config(options), Arc::new(dialer), Arc::clone(&clock)),
         me: state_dir.db.store_id(),
         name: state_dir.name.clone(),
-        region: state_dir.region.clone(),
-        zone: options.zone.clone(),
-        storage: storage.kind.clone(),
-        cluster: state_dir.identity.cluster(),
-        host: address::service_address(options.bind),
         certificate: certificate(options, state_dir, [&plane.endpoint, &endpoint], &clock),
         network: state::network::NetworkState::new(state_dir, plane.map.clone()),
-        started: clock.boot(),
         clock,
         events: event_log(state_dir, plane),
         map: plane.map.clone(),
@@ -106,42 +129,22 @@ pub(crate) async fn build_context(
         health: health::NodeHealth::new(storage.devices()),
         replicator,
         engine: state::gate::engine::GatedEngine::new(engine),
-        admitted,
-        promoted,
         docker_volumes: docker_volumes::DockerVolumes::open(options, &state_dir.folder)?,
-        masters,
-        verification: verification::VerificationState::open(&state_dir.folder)?,
-        elections: Mutex::default(),
-        locks: locks::VolumeLocks::new(Arc::clone(&wake)),
-        moves: Arc::new(Moves::default()),
-        balance: Mutex::default(),
-        colocations: Mutex::default(),
-        successions: Mutex::default(),
-        snapshot_mounts: mounts::SnapshotMounts::none(state_dir.db.store_id()),
-        snapshot_operations: Arc::default(),
         operations: state::operation_records::own::OwnOperations::load(&plane.map),
-        fetches: Arc::default(),
-        state_directory: state_dir.folder.clone(),
-        backups: BackupState::new(&state_dir.folder, platform.backup_store.clone())?,
-        programs: Programs(platform.programs.clone()),
-        readiness: readiness::Readiness::default(),
-        runs: state::lifecycle::Runs::default(),
-        update_failures: state::updates::UpdateFailures::default(),
-        turns: state::turns::Turns::default(),
-        restore_points: state::restore_points::local::PointState::default(),
-        layout_gate: Arc::default(),
-        instances: Mutex::default(),
-        stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
-        ingress: ingress::IngressState::default(),
         docker: Arc::clone(&plane.containers),
         shutting_down: AtomicBool::new(false),
         removed: RemovedFlag::default(),
-        snapshotting: Arc::default(),
         wake,
         reconciled: watch::Sender::new(0),
         random: Mutex::new(random),
+        node,
+        volumes,
+        services,
+        routes: ingress.clone(),
+        placement_cache: PlacementCache::default(),
+        tasks: TaskTracker::new(),
     };
-    Ok((Sessions::install(cx), guard, (endpoint, data_peers)))
+    Ok((Features::new(Sessions::install(cx), ingress, platform)?, guard, (endpoint, data_peers)))
 }
 
 fn certificate(

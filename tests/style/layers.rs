@@ -6,28 +6,14 @@ use std::collections::BTreeMap;
 use crate::source;
 
 /// The files that must have a block.
-const LAYERED: [&str; 6] = [
+const LAYERED: [&str; 7] = [
     "src/lib.rs",
     "src/agent.rs",
+    "crates/agent/src/lib.rs",
     "crates/gossip/src/lib.rs",
     "crates/proxy/src/lib.rs",
     "crates/quic/src/lib.rs",
     "crates/replicate/src/lib.rs",
-];
-
-/// Crates from the bottom up. Cargo allows any order without a cycle; this one is the design.
-const CRATES: [(&str, &[&str]); 11] = [
-    ("base", &[]),
-    ("model", &["base"]),
-    ("quic", &["base"]),
-    ("proxy", &["base"]),
-    ("replicate", &["base"]),
-    ("gossip", &["base", "model", "quic"]),
-    ("manifest", &["base", "model"]),
-    ("network", &["base", "model"]),
-    ("engine", &["base", "model", "network"]),
-    ("documents", &["base", "model", "manifest"]),
-    ("api", &["base", "model", "manifest", "documents", "quic"]),
 ];
 
 #[test]
@@ -35,20 +21,6 @@ fn modules_import_only_from_lower_layers() {
     let files = source::all();
     let faults: Vec<String> = LAYERED.iter().flat_map(|parent| check(parent, &files)).collect();
     assert!(faults.is_empty(), "layers:\n{}", faults.join("\n"));
-}
-
-#[test]
-fn crates_depend_only_on_what_the_design_allows() {
-    for (name, allowed) in CRATES {
-        let path = format!("{}/crates/{name}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
-        let manifest = std::fs::read_to_string(&path).expect(&path);
-        let (_, section) = manifest.split_once("[dependencies]\n").expect("has dependencies");
-        let lines = section.lines().take_while(|line| *line != "[dev-dependencies]");
-        for line in lines.filter_map(|line| line.strip_prefix("flocker-")) {
-            let other = line.split(['.', ' ']).next().unwrap_or(line);
-            assert!(allowed.contains(&other), "{name} may not depend on {other}");
-        }
-    }
 }
 
 fn check(parent: &str, files: &[(String, String)]) -> Vec<String> {
@@ -60,7 +32,7 @@ fn check(parent: &str, files: &[(String, String)]) -> Vec<String> {
     for (path, text) in files.iter().filter(|(path, _)| !source::is_test(path)) {
         if !path.starts_with(&format!("{root}src/"))
             || path == "src/main.rs"
-            || is_test_module(path, files)
+            || source::is_test_module(path, files)
         {
             continue;
         }
@@ -79,17 +51,6 @@ fn check(parent: &str, files: &[(String, String)]) -> Vec<String> {
         }
     }
     faults
-}
-
-/// Whether the file's parent declares it under `#[cfg(test)]`.
-fn is_test_module(path: &str, files: &[(String, String)]) -> bool {
-    let Some((parent, name)) = path.trim_end_matches(".rs").rsplit_once('/') else { return false };
-    let (parent, declaration) = (format!("{parent}.rs"), format!("mod {name};"));
-    let declares =
-        |text: &str| source::production(text).iter().any(|it| it.ends_with(&declaration));
-    files
-        .iter()
-        .any(|(path, text)| *path == parent && text.contains(&declaration) && !declares(text))
 }
 
 /// Each listed module's line in the block, from 0 at the top.

@@ -28,6 +28,16 @@ pub(crate) fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.ends_with("/tests.rs") || path.starts_with("tests/")
 }
 
+/// Whether the file's parent declares it under `#[cfg(test)]`.
+pub(crate) fn is_test_module(path: &str, files: &[(String, String)]) -> bool {
+    let Some((parent, name)) = path.trim_end_matches(".rs").rsplit_once('/') else { return false };
+    let (parent, declaration) = (format!("{parent}.rs"), format!("mod {name};"));
+    let declares = |text: &str| production(text).iter().any(|it| it.ends_with(&declaration));
+    files
+        .iter()
+        .any(|(path, text)| *path == parent && text.contains(&declaration) && !declares(text))
+}
+
 /// The lines outside items marked `#[cfg(test)]`. It relies on rustfmt: an item ends on a line with
 /// the indentation of its attribute.
 pub(crate) fn production(text: &str) -> Vec<&str> {

@@ -18,6 +18,7 @@ pub mod epoch;
 pub mod ids;
 pub mod log_limit;
 pub mod protocol;
+pub mod settings_file;
 pub mod sync;
 
 pub use clock::{BootTime, Clock, ManualClock, SystemClock, WallTime, nap};

@@ -16,11 +16,17 @@ mod backups;
 pub mod bundles;
 pub mod conflicts;
 mod connections;
+#[allow(missing_docs, reason = "flocker-api does not re-export it")]
+pub mod directives;
 pub mod dns;
 pub mod error;
 pub mod events;
 pub mod export;
+#[allow(missing_docs, reason = "flocker-api does not re-export it")]
+pub mod finding;
 pub mod https;
+#[allow(missing_docs, reason = "flocker-api does not re-export it")]
+pub mod isolation;
 mod local_data;
 mod log_directory;
 mod members;

@@ -4,30 +4,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
+use flocker_agent::context::lookup::{self, find_service};
+use flocker_agent::context::nodes::has_docker;
+use flocker_agent::service::stateless;
+use flocker_agent::state;
+use flocker_agent::state::runs::one_off;
+use flocker_agent::volume::pending_edits::master_of;
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
+use flocker_plan::model::Decode as _;
+use flocker_protocol::session::Request;
+use flocker_records::{lifecycle, updates};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
+pub(crate) mod control;
 mod inventory;
 mod node_task;
-mod run;
+pub(super) mod run;
 pub(crate) mod session;
+pub(crate) mod upgrade;
 
-use crate::agent::context::Context;
-use crate::agent::context::lookup::{self, find_service};
-use crate::agent::context::nodes::has_docker;
-use crate::agent::model::Decode as _;
-use crate::agent::service::stateless;
-use crate::agent::state;
-use crate::agent::state::lifecycle::one_off;
-use crate::agent::volume::pending_edits::master_of;
 use crate::api::attach::{PeerRequest, Said, hear, say};
 use crate::api::{ApiError, AttachRequest, AttachTo, Duplex, ErrorCode};
 use crate::engine::beside::{Attached, Input};
 use crate::engine::{Engine, EngineError, LogQuery, Order};
-use crate::transfer::session::Request;
 
 /// Words of a log that wait to be taken.
 const QUEUE: usize = 16;
@@ -132,9 +135,8 @@ fn place_of(cx: &Context, spec: &ServiceSpec) -> Option<StoreId> {
     match spec.volume_id() {
         Some(volume) => master_of(cx, volume),
         None => {
-            let ended = state::lifecycle::progress(&cx.map_view(), spec.id)
-                .node
-                .filter(|_| !cx.is_active(spec));
+            let ended =
+                lifecycle::progress(&cx.map_view(), spec.id).node.filter(|_| !cx.is_active(spec));
             stateless::nodes_of(cx, spec.id).first().copied().or(ended)
         }
     }
@@ -142,7 +144,7 @@ fn place_of(cx: &Context, spec: &ServiceSpec) -> Option<StoreId> {
 
 /// The node where a service that runs nowhere failed last. It has what the crashed instance printed.
 async fn last_place(cx: &Context, spec: &ServiceSpec) -> Result<StoreId, ApiError> {
-    let failure = crate::agent::operations::rollout::last_failure(cx, spec.id).await;
+    let failure = flocker_releases::rollout::last_failure(cx, spec.id).await;
     let could_run = |node| spec.engine.container().is_none() || has_docker(cx, node);
     let cause = match failure {
         Some((node, _)) if could_run(node) => return Ok(node),
@@ -279,7 +281,7 @@ async fn log_of_failed_update(
     (query, is_timed): (LogQuery, bool),
     said: &mpsc::Sender<Said>,
 ) {
-    let Some((node, instance)) = state::updates::failed_instance(&cx.map_view(), spec) else {
+    let Some((node, instance)) = updates::failed_instance(&cx.map_view(), spec) else {
         return;
     };
     let note = async |text: String| drop(said.send(Said::Note(text)).await);

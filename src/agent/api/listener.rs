@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
+use flocker_agent::context::Context;
 use flocker_base::sync::locked;
+use flocker_protocol::api_token::{TokenId, hash};
+use flocker_protocol::config::ApiListener;
 use flocker_proxy::MAX_PEM_BYTES;
+use flocker_tasks::supervisor::Supervisor;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpListener;
 use zeroize::Zeroizing;
 
 use super::AgentOperations;
-use crate::agent::api_token::{TokenId, hash};
-use crate::agent::config::ApiListener;
-use crate::agent::context::Context;
 use crate::api::server::{Credentials, Role, ServerConfig, serve_tls};
 use crate::api::{ApiError, ErrorCode};
-use crate::supervisor::Supervisor;
 
 /// A bound port with a usable certificate.
 pub(crate) struct Listener {

@@ -1,14 +1,15 @@
 //! Lists the containers' addresses, and changes their range.
 
-use crate::agent::context::Context;
-use crate::agent::operations::network_range;
+use flocker_agent::context::Context;
+use flocker_agent::network::range;
+
 use crate::api::{ApiError, NetworkContainer, NetworkStatus, RangeRequest};
 
 pub(super) fn handle(
     cx: &Context,
     change: Option<&RangeRequest>,
 ) -> Result<NetworkStatus, ApiError> {
-    change.map_or(Ok(()), |request| network_range::set(cx, &request.range, request.restart))?;
+    change.map_or(Ok(()), |request| range::set(cx, &request.range, request.restart))?;
     let (view, mut status) = (cx.map_view(), NetworkStatus::default());
     status.range = cx.network.range().to_string();
     for (id, service) in &cx.network.directory.borrow().services {

@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use flocker_agent::context::Context;
+use flocker_agent::context::capabilities::release;
+use flocker_agent::context::lookup::nodes::{edit, find};
+use flocker_agent::context::lookup::require_member;
+use flocker_base::StoreId;
 use flocker_base::clock::millis;
-use flocker_base::{Name, StoreId};
-use flocker_gossip::map::{Edit, MapError, MapView, NodeChange};
+use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{
     Availability, LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters,
 };
 
 use super::AgentOperations;
-use super::id_prefix::by_id;
-use crate::agent::context::Context;
-use crate::agent::context::capabilities::release;
-use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, ErrorCode, NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList,
     NodeOperations, NodeRemove, NodeRemoved, NodeState, NodeVolume, RecoveryPlan,
@@ -71,7 +71,7 @@ impl NodeOperations for AgentOperations {
     }
 
     async fn recovery_plan(&self) -> Result<RecoveryPlan, ApiError> {
-        crate::agent::diagnosis::recovery::plan(&self.cx).await
+        flocker_agent::diagnosis::recovery::plan(&self.cx).await
     }
 
     async fn label_node(&self, request: NodeLabel) -> Result<NodeLabelled, ApiError> {
@@ -95,26 +95,6 @@ impl NodeOperations for AgentOperations {
         let labels = after.node(&spec.store).map(|n| shown_labels(&n.spec)).unwrap_or_default();
         Ok(NodeLabelled { node: spec.name, labels })
     }
-}
-
-pub(super) fn edit(cx: &Context, edits: Vec<Edit>) -> Result<(), ApiError> {
-    cx.map.edit(edits).map_err(|e| match e {
-        MapError::TooManyLabels { .. } | MapError::TooLarge { .. } => {
-            ApiError::new(ErrorCode::Usage, e.to_string()).hint("remove labels with 'NAME-'")
-        }
-        other => ApiError::internal(other.to_string()),
-    })
-}
-
-/// The node of this name, else the one whose store's id the text names.
-pub(super) fn find(view: &MapView, text: &str) -> Result<NodeSpec, ApiError> {
-    if let Ok(name) = Name::new(text)
-        && let Some(node) = view.node_named(&name)
-    {
-        return Ok(node.spec.clone());
-    }
-    let all = view.nodes().map(|n| (n.spec.store.to_string(), n.spec.clone()));
-    by_id("node", "flocker node ls --all", text, all)
 }
 
 fn shown_labels(spec: &NodeSpec) -> BTreeMap<String, String> {
@@ -216,7 +196,7 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
     };
     let volumes = view.volumes().map(|v| (&v.spec, view.placement(&v.spec.id).map(|p| &**p)));
     let mut outcome = outcome(spec, cx.is_live(spec.store), volumes, lives);
-    for (service, _) in crate::agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
+    for (service, _) in flocker_agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
         outcome.needs_force.push(format!("no other live node has the image of service {service}"));
     }
     let nodes: Vec<NodeInfo> = view.nodes().map(|node| info(cx, &node.spec)).collect();
@@ -293,6 +273,7 @@ fn outcome<'a>(
 
 #[cfg(test)]
 mod tests {
+    use flocker_base::Name;
     use flocker_base::{Epoch, Head, VolumeId};
     use flocker_gossip::model::{Birth, PlacementState, VolumePolicy, VoterConfig};
 
@@ -343,8 +324,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_unexplained_absences_suggest_a_partition() {
-        use Availability::{Active, Cordoned, Drained, Retired};
-        use NodeState::{Left, Live, Removed, Suspected, Unknown};
+        use Availability::Active;
+        use Availability::Cordoned;
+        use Availability::Drained;
+        use Availability::Retired;
+        use NodeState::Left;
+        use NodeState::Live;
+        use NodeState::Removed;
+        use NodeState::Suspected;
+        use NodeState::Unknown;
         let cluster = TestCluster::start(1).await;
         let template = cluster.nodes[0].api.nodes().await.expect("a list").nodes.remove(0);
         // The first node is the one to remove.

@@ -7,19 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flocker_agent::context::Context;
+use flocker_agent::context::lookup::id_prefix::by_id;
+use flocker_agent::context::lookup::require_member;
 use flocker_base::clock::millis;
 use flocker_base::{StoreId, TokenId, WallTime};
-use flocker_gossip::join::Token;
-use flocker_gossip::join::{BlockedTokens, Redemptions};
+use flocker_gossip::join::{BlockedTokens, Redemptions, Token};
 use flocker_gossip::map::{Edit, MapView, TokenChange};
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{MAX_NOTE_BYTES, MAX_USES, TokenSpec};
 use tokio_util::sync::CancellationToken;
 
 use super::AgentOperations;
-use super::id_prefix::by_id;
-use crate::agent::context::Context;
-use crate::agent::context::lookup::require_member;
 use crate::api::{
     ApiError, ErrorCode, TokenCreate, TokenCreated, TokenList, TokenOperations, TokenRevoke,
     TokenState, TokenStatus, TokensRevoked,

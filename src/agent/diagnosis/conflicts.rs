@@ -1,7 +1,11 @@
 //! Lists and resolves map conflicts, quarantined records and pending edits. It applies the
 //! operator's decision and never decides by itself.
 
+use flocker_agent::context::Context;
+use flocker_agent::context::error::of_map;
+use flocker_agent::volume::pending_edits::{self, Outcome};
 use flocker_base::{Name, StoreId, WallTime};
+use flocker_documents::finding::Finding;
 use flocker_gossip::map::conflict::{Alarm, Conflict};
 use flocker_gossip::map::stamp::Stamp;
 use flocker_gossip::map::typed::Typed as _;
@@ -9,15 +13,10 @@ use flocker_gossip::map::{Amendment, Edit, Kind, Listed, MapView, RecordKey};
 use flocker_gossip::model::{
     NodeSpec, RouteKey, RouteSpec, SecretName, SecretSpec, ServiceSpec, VolumeSpec,
 };
+use flocker_plan::model::Unreadable;
+use flocker_records::nodes::is_removed;
+use flocker_releases_core::origins::are_duplicates;
 
-use crate::agent::context::Context;
-use crate::agent::context::error::of_map;
-use crate::agent::finding::Finding;
-use crate::agent::model::Unreadable;
-use crate::agent::node::removed::is_removed;
-use crate::agent::state::annotations;
-use crate::agent::state::releases::origins::are_duplicates;
-use crate::agent::volume::pending_edits::{self, Outcome};
 use crate::api::{
     ApiError, ConflictList, ErrorCode, FieldConflict, FieldValue, MapReply, MapRequest,
     NameConflict, PendingEdit, PendingList, ProblemKind, QuarantineList, QuarantinedRecord,
@@ -169,7 +168,7 @@ pub(super) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
     let value = |value: Unreadable| {
         Finding::warning(ProblemKind::Unreadable.of_item(&value.subject), value.to_string())
     };
-    let values = annotations::unreadable(view).into_iter().map(value);
+    let values = super::unreadable(view).into_iter().map(value);
     say(values.chain(list.unreadable.into_iter().map(unreadable)).collect(), "flocker conflict ls");
     let late = |QuarantinedRecord { record, name, from, .. }| {
         let name = name.map(|name| format!(" ({name})")).unwrap_or_default();

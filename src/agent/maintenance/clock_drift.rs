@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::context::rpc_client::call_peer;
+use flocker_agent::rpc::{Reply, Request};
 use flocker_base::{BootTime, StoreId};
 use flocker_gossip::lease::LeaseConfig;
+use flocker_moves::context::MoveContext;
+use flocker_moves::migration::evacuate;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::context::rpc_client::call_peer;
-use crate::agent::migration::evacuate;
-use crate::agent::rpc::{Reply, Request};
 
 /// Time between two rounds of readings. What a reading is late by counts for less the longer it is.
 const READ_EVERY: Duration = Duration::from_secs(120);
@@ -77,7 +77,7 @@ impl DriftMonitor {
 }
 
 /// Compares clocks until told to stop.
-pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn watch(cx: Arc<MoveContext>, stop: CancellationToken) -> Result<()> {
     let most = i64::from(LeaseConfig::default().drift_percent) * 10_000 / 2;
     let mut pace = DriftMonitor::default();
     let mut was_astray = false;

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::node::disk_activity::DiskActivity;
 use flocker_replicate::BackendError;
+use flocker_tasks::spawn_blocking;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::node::disk_activity::DiskActivity;
-use crate::task::spawn_blocking;
 
 /// Time between two writes that show whether the disk works.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -47,7 +46,7 @@ impl DiskProbe {
 }
 
 /// Watches the disk until told to stop.
-pub(super) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn watch_disk(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut probe = DiskProbe::default();

@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::context::nodes::is_old_release;
+use flocker_agent::context::rpc_client::call_peer;
+use flocker_agent::rpc::Request;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
+use flocker_tasks::spawn_blocking;
 use futures_util::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::context::nodes::is_old_release;
-use crate::agent::context::rpc_client::call_peer;
-use crate::agent::rpc::Request;
-use crate::task::spawn_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A crash loses the events of at most so many polls.
@@ -22,7 +21,7 @@ const POLLS_PER_SAVE: u32 = 10;
 const TOLD_AT_ONCE: usize = 16;
 const TELL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn share(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn share(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let sharing = async {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -45,7 +44,7 @@ async fn tell_peers(cx: &Context) {
     stream::iter(peers).for_each_concurrent(TOLD_AT_ONCE, tell).await;
 }
 
-pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let (mut before, mut polls) = (cx.map_view(), 0_u32);
     while !stop.is_cancelled() {
         stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await;

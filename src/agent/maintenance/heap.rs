@@ -5,15 +5,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_tasks::spawn_blocking;
 use tokio_util::sync::CancellationToken;
-
-use crate::task::spawn_blocking;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// Larger blocks are unmapped when they are freed. The buffers of streams are smaller, and are reused.
 const MMAP_THRESHOLD: i32 = (4 << 20) + 4096;
 
-pub(super) async fn run(stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(stop: CancellationToken) -> Result<()> {
     while stop.run_until_cancelled(tokio::time::sleep(TRIM_INTERVAL)).await.is_some() {
         spawn_blocking(trim).await?;
     }

@@ -6,18 +6,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
+use flocker_agent::node::removed::Refused;
 use flocker_base::StoreId;
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::Removal;
+use flocker_moves::context::MoveContext;
+use flocker_moves::migration::evacuate;
 use flocker_quic::Peers;
+use flocker_records::nodes::is_removed;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::finding::{Finding, Kind};
-use crate::agent::migration::evacuate;
-use crate::agent::node::removed::{Refused, is_removed};
-use crate::api::{Liveness, Status};
 
 /// The longest time between two looks: gossip may bring a removed node's addresses back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ const GIVE_BACK: Duration = Duration::from_secs(2);
 
 /// What the task works on.
 pub(crate) struct NodeRemoval {
-    pub(crate) cx: Arc<Context>,
+    pub(crate) cx: Arc<MoveContext>,
     pub(crate) data_peers: Peers,
     pub(crate) book: AddressBookStore,
     pub(crate) refused: Refused,
@@ -107,7 +106,7 @@ fn tell(cx: &Context, view: &MapView, told: &mut BTreeSet<StoreId>) {
 
 /// This node was removed: it stops its services and gives its leases back. The reconcile loop takes
 /// nothing up any more from when the flag is set.
-async fn wind_down(cx: &Arc<Context>) {
+async fn wind_down(cx: &Arc<MoveContext>) {
     cx.removed.set();
     tracing::error!(
         name = %cx.name, store = %cx.me,
@@ -140,17 +139,4 @@ async fn wind_down(cx: &Arc<Context>) {
         }
     }
     cx.wake.for_all();
-}
-
-/// Leaves removed nodes out of the status, and says of this one that it was removed before all else.
-pub(crate) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
-    status.nodes.retain(|n| n.liveness != Liveness::Removed || n.is_self);
-    if cx.removed.is_set() {
-        let text = format!(
-            "this node ({}) was removed from the cluster: its services are stopped and its data \
-             is kept; to reuse the machine, move its state directory away and join as a new node",
-            cx.name
-        );
-        found.insert(0, Finding::critical(Kind::NodeRemoved.of_node(&cx.name), text));
-    }
 }

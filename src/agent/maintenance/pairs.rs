@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
+use flocker_agent::context::placement::master_of;
+use flocker_agent::rpc::ReplicaAction;
+use flocker_agent::service::pairs::{ask, keep_during_outage, store};
+use flocker_agent::state::pairs::{Pair, is_promoted};
+use flocker_agent::volume::pending_edits;
 use flocker_base::{ServiceId, StoreId};
 use flocker_gossip::map::{Amendment, MapView};
 use flocker_gossip::model::{ServiceSpec, VolumePolicy};
+use flocker_plan::model::Decode as _;
+use flocker_protocol::pairs::Role;
+use flocker_records::annotations::PROMOTED_REPLICA;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Context;
-use crate::agent::context::placement::master_of;
-use crate::agent::model::Decode as _;
-use crate::agent::rpc::ReplicaAction;
-use crate::agent::service::pairs::{ask, keep_during_outage, store};
-use crate::agent::state::annotations::PROMOTED_REPLICA;
-use crate::agent::state::pairs::{Pair, is_promoted};
-use crate::agent::volume::pending_edits;
 use crate::api::ApiError;
-use crate::transfer::pairs::Role;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The snapshot interval and lag limit that release 0.3 gave to every member.

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
 use flocker_base::sync::locked;
 use flocker_replicate::btrfs::{Backing, Pool};
-
-use crate::agent::context::Context;
-use crate::supervisor::Supervisor;
-use crate::task::spawn_blocking;
+use flocker_tasks::spawn_blocking;
+use flocker_tasks::supervisor::Supervisor;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two attempts to bring the pool back. Masters step down meanwhile.
@@ -84,7 +83,7 @@ const fn unreserved(backing: Backing) -> Option<&'static str> {
 /// below the pool works again. Cancel safe.
 pub(crate) async fn recover(cx: &Context, pool: Option<Pool>) -> PoolFailed {
     let Some(pool) = pool else { return std::future::pending().await };
-    let earliest = cx.started + min_uptime(PoolFailed::restarts());
+    let earliest = cx.node.started + min_uptime(PoolFailed::restarts());
     let mut failed_before = false;
     loop {
         tokio::time::sleep(RECOVERY_INTERVAL).await;

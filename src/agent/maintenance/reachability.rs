@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::context::nodes::is_old_release;
+use flocker_agent::context::rpc_client::condition_of;
+use flocker_agent::state::peers::Probe;
 use flocker_base::StoreId;
 use flocker_base::sync::locked;
 use futures_util::StreamExt as _;
@@ -14,11 +18,6 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use rand::seq::SliceRandom as _;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::context::nodes::is_old_release;
-use crate::agent::context::rpc_client::condition_of;
-use crate::agent::state::peers::Probe;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +42,7 @@ enum Dependency {
 }
 
 /// Probes until told to stop.
-pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut rounds = tokio::time::interval(PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let probing = async {
@@ -120,7 +119,7 @@ fn dependencies(cx: &Context) -> Vec<(StoreId, Dependency)> {
             placement.voters.voters.iter().for_each(|store| add(*store, Dependency::Voter));
         }
     }
-    for (store, report) in &locked(&cx.stateless.state).peer_reports {
+    for (store, report) in &locked(&cx.services.stateless.state).peer_reports {
         if !report.runs.is_empty() {
             add(*store, Dependency::Host);
         }

@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::context::nodes::candidates;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::context::nodes::candidates;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checks until told to stop.
-pub(super) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let checking = async {
         loop {
             cx.health.oom_kills.sample(cx.now());

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
 use flocker_base::ServiceId;
+use flocker_engine::docker::shared::run_probe;
+use flocker_plan::model::Decode as _;
+use flocker_records::annotations::SHARED_STORAGE;
+use flocker_tasks::spawn_blocking;
 use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::context::Context;
-use crate::agent::model::Decode as _;
-use crate::agent::state::annotations::SHARED_STORAGE;
-use crate::engine::docker::shared::Probe;
-use crate::task::spawn_blocking;
+use flocker_model::shared::Probe;
 
 const INTERVAL: Duration = Duration::from_secs(4);
 /// The most checks that run at the same time.
@@ -35,7 +36,7 @@ fn judge(before: Option<&Verdict>, outcome: Result<(), String>) -> Verdict {
     }
 }
 
-pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut verdicts = BTreeMap::new();
     while let Some(checked) = stop.run_until_cancelled(check(&cx, &mut verdicts)).await {
         checked?;
@@ -49,7 +50,7 @@ async fn check(cx: &Context, verdicts: &mut BTreeMap<Probe, Verdict>) -> Result<
     let probes = Vec::from_iter(BTreeSet::from_iter(wanted.values().flatten().cloned()));
     let before = std::mem::take(verdicts);
     for batch in probes.chunks(MAX_PARALLEL) {
-        let outcomes = join_all(batch.iter().map(Probe::run)).await;
+        let outcomes = join_all(batch.iter().map(run_probe)).await;
         for (probe, outcome) in batch.iter().zip(outcomes) {
             verdicts.insert(probe.clone(), judge(before.get(probe), outcome));
         }

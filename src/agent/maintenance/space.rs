@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::context::Context;
+use flocker_agent::service::updates::keep_snapshots;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId};
+use flocker_releases_core::restore_points::pins::is_short;
 use flocker_replicate::{PoolSpace, SessionError, Thinned};
+use flocker_tasks::spawn_blocking;
 use tokio_util::sync::CancellationToken;
-
-use crate::agent::context::Context;
-use crate::agent::service::updates::keep_snapshots;
-use crate::agent::state::restore_points::local::is_short;
-use crate::task::spawn_blocking;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The pool is checked every second for each GiB that is left before thinning, up to this limit.
@@ -25,7 +24,7 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the pool's reserve free until told to stop.
-pub(super) async fn watch_pool(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn watch_pool(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut unreported = Unreported::default();
     let watch = async {
         loop {
@@ -144,7 +143,7 @@ impl Unreported {
 type Measured = (BootTime, (Option<Head>, usize));
 
 /// Keeps the volumes' sizes up to date until told to stop.
-pub(super) async fn measure_volumes(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+pub(crate) async fn measure_volumes(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut known = BTreeMap::new();
     let measure = async {
         loop {

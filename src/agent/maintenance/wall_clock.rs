@@ -4,14 +4,14 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
+use flocker_agent::context::rpc_client::call_peer;
+use flocker_agent::rpc::{Reply, Request};
 use flocker_base::clock::millis;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId, WallTime};
 
 use super::{RPC_TIMEOUT, has_peers};
-use crate::agent::context::Context;
-use crate::agent::context::rpc_client::call_peer;
-use crate::agent::rpc::{Reply, Request};
 
 /// Clocks that differ by less agree.
 const TOLERANCE: Duration = Duration::from_secs(60);

@@ -5,33 +5,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::network;
+use flocker_agent::node::data_dialer::{DataStream, StreamKind};
+use flocker_agent::node::detour::{self, Header};
 use flocker_base::StoreId;
 use flocker_gossip::control::Admission;
 use flocker_quic::{Accepted, CloseCode, Connection, Endpoint, Peers, REMOVED};
+use flocker_tasks::SpawnBoxed as _;
+use flocker_transfers::context::TransferContext;
+use flocker_transfers::endpoint;
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::udp_streams::UdpStreams;
 use crate::agent::api::exec;
-use crate::agent::context::Context;
-use crate::agent::network;
-use crate::agent::node::data_dialer::{DataStream, StreamKind};
-use crate::agent::node::detour::{self, Header};
-use crate::agent::snapshot::endpoint;
-use crate::task::SpawnBoxed as _;
 
 /// Time for a stream's first byte to come.
 const FIRST_BYTE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Who takes what arrives on the data port, and from whom nothing is taken.
 pub(crate) struct DataPort {
-    cx: Arc<Context>,
+    cx: Arc<TransferContext>,
     admission: Arc<dyn Admission>,
 }
 
 impl DataPort {
-    pub(crate) fn of(cx: &Arc<Context>, admission: &Arc<dyn Admission>) -> Self {
+    pub(crate) fn of(cx: &Arc<TransferContext>, admission: &Arc<dyn Admission>) -> Self {
         Self { cx: Arc::clone(cx), admission: Arc::clone(admission) }
     }
 

@@ -6,36 +6,37 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_agent::catalog::inventory;
+use flocker_agent::context::lookup::require_master;
+use flocker_agent::context::sessions::read_mysql_key;
+use flocker_agent::context::takeover::own_condition;
+use flocker_agent::context::{Context, barrier};
+use flocker_agent::diagnosis::log_directories;
+use flocker_agent::diagnosis::reports::{own_findings, own_page};
+use flocker_agent::rpc::{self, AddedRequest, Reply, Request};
+use flocker_agent::service::{gate, images, local_data, pairs, progress, stateless, stats, turns};
+use flocker_agent::state::gate::Intent;
+use flocker_agent::volume::{eligibility, pending_edits, replica_gc, services};
 use flocker_base::{StoreId, VolumeId, WallTime};
 use flocker_gossip::control::Handler;
 use flocker_gossip::map::Edit;
+use flocker_moves::migration::start::{resolve_move, start_move};
+use flocker_moves::migration::{connections, estimate, promote, relief, replace, rollback};
+use flocker_records::lifecycle::schedule::History;
+use flocker_releases::context::ReleaseContext;
+use flocker_releases::deployment::{image_pins, node_checks, project_images};
+use flocker_releases::restore_point::participant;
+use flocker_releases::rollout;
+use flocker_snapshots::context::SnapshotContext;
+use flocker_snapshots::{members, operations, scrub, verify};
+use flocker_tasks::spawn_blocking;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, OptionFuture};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::agent::catalog::inventory;
-use crate::agent::context::Context;
-use crate::agent::context::barrier;
-use crate::agent::context::lookup::require_master;
-use crate::agent::context::sessions::read_mysql_key;
-use crate::agent::context::takeover::own_condition;
-use crate::agent::diagnosis::log_directories;
-use crate::agent::diagnosis::reports::{own_findings, own_page};
-use crate::agent::maintenance::local_data;
-use crate::agent::migration::start::{resolve_move, start_move};
-use crate::agent::migration::{connections, estimate, promote, relief, replace, rollback};
-use crate::agent::operations::deployment::{image_pins, node_checks, project_images};
-use crate::agent::operations::{rollout, stats};
-use crate::agent::restore_point::participant;
-use crate::agent::rpc::{self, AddedRequest, Reply, Request};
-use crate::agent::service::{gate, images, pairs, progress, stateless, turns};
-use crate::agent::snapshot::{members, operations, scrub, verify};
-use crate::agent::state::gate::Intent;
-use crate::agent::state::lifecycle::schedule::History;
-use crate::agent::volume::{eligibility, pending_edits, replica_gc, services};
+use crate::agent::features::Features;
 use crate::api::{ApiError, ErrorCode, EventEntry, MoveRequest};
-use crate::task::spawn_blocking;
 
 /// How long this node may take to serve what it was asked to take over; less than what the asker
 /// waits, so that the answer is heard.
@@ -48,7 +49,7 @@ const MAX_SNAPSHOTS: usize = 4_096;
 /// calls this, must not wait for a disk.
 #[derive(Debug)]
 pub(crate) struct RpcServer {
-    cx: OnceLock<Arc<Context>>,
+    cx: OnceLock<Arc<Features>>,
     runtime: Handle,
     tasks: TaskTracker,
 }
@@ -59,7 +60,7 @@ impl RpcServer {
     }
 
     /// Sets the context, after which requests are served.
-    pub(crate) fn ready(&self, cx: Arc<Context>) {
+    pub(crate) fn ready(&self, cx: Arc<Features>) {
         // Called once; a second call would keep the first context.
         drop(self.cx.set(cx));
     }
@@ -98,7 +99,10 @@ impl Handler for RpcServer {
     }
 }
 
-async fn answer_added(cx: &Arc<Context>, request: AddedRequest) -> Result<Bytes, rpc::RpcError> {
+async fn answer_added(
+    cx: &Arc<ReleaseContext>,
+    request: AddedRequest,
+) -> Result<Bytes, rpc::RpcError> {
     rpc::encode(&match request {
         AddedRequest::ResetMembers(reset) => started(members::start(cx, reset)),
         AddedRequest::ExpectSessions(all) => connections::expect(cx, all),
@@ -134,9 +138,7 @@ async fn answer_added(cx: &Arc<Context>, request: AddedRequest) -> Result<Bytes,
         AddedRequest::ReadReplica(volume, action) => {
             return rpc::encode(&pairs::answer(cx, volume, action).await);
         }
-        AddedRequest::FromReplica(request) => {
-            started(crate::agent::operations::pairs::start(cx, request))
-        }
+        AddedRequest::FromReplica(request) => started(flocker_transfers::pairs::start(cx, request)),
         AddedRequest::Replace(request) => {
             Box::pin(replace::run(cx, request)).await.map_or_else(Reply::Refused, Reply::Promoted)
         }
@@ -167,12 +169,14 @@ fn import_events(cx: &Context, events: Vec<EventEntry>) -> Reply {
     Reply::Done
 }
 
-async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Reply, ApiError> {
+async fn answer(cx: &Arc<Features>, from: StoreId, request: Request) -> Result<Reply, ApiError> {
     match request {
         Request::Report => Ok(Reply::Report(own_page(cx, None).await)),
         Request::ReportAfter(volume) => Ok(Reply::Report(own_page(cx, Some(volume)).await)),
-        Request::StartMove(request) => start_move(cx, &request, Intent::Move).map(started),
-        Request::ForceMove(request) => start_move(cx, &request, Intent::ForcedMove).map(started),
+        Request::StartMove(request) => start_move(&cx.moves, &request, Intent::Move).map(started),
+        Request::ForceMove(request) => {
+            start_move(&cx.moves, &request, Intent::ForcedMove).map(started)
+        }
         Request::Forecast(request) => forecast(cx, &request).await,
         Request::Connections(volume) => {
             Ok(Reply::Connections(connections::inspected(cx, volume).await))
@@ -208,7 +212,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
         Request::GiveUpCopy { volume } => give_up_copy(cx, from, volume).await,
         Request::Instances(report) => {
             stateless::receive_report(cx, from, *report);
-            let report = cx.stateless.report(cx.now() - cx.started);
+            let report = cx.services.stateless.report(cx.now() - cx.node.started);
             let early = || ApiError::new(ErrorCode::Busy, "this node is still starting");
             Ok(Reply::Instances(Box::new(report.ok_or_else(early)?)))
         }
@@ -222,7 +226,7 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
             Ok(progress::replicate(cx, volume).map(|()| Reply::Done).await)
         }
         Request::IsPast { time } => Ok(is_past(cx, time)),
-        Request::Balance(request) => relief::answer(cx, from, request).map(Reply::Balance),
+        Request::Balance(request) => relief::answer(&cx.moves, from, request).map(Reply::Balance),
         Request::Events(events) => Ok(import_events(cx, events)),
         Request::Clock => Ok(Reply::Clock(cx.now())),
         Request::PutService(spec) => edit(cx, spec.volume_id(), Edit::PutService(spec)),
@@ -234,14 +238,14 @@ async fn answer(cx: &Arc<Context>, from: StoreId, request: Request) -> Result<Re
     }
 }
 
-fn watch_order(cx: &Context, operation: u64, from: u32) -> Result<Reply, ApiError> {
+fn watch_order(cx: &SnapshotContext, operation: u64, from: u32) -> Result<Reply, ApiError> {
     let watched = cx.snapshot_operations.watch(operation, from);
     let unknown = || ApiError::not_found("no such operation on this node; it may have restarted");
     watched.map(|(lines, outcome)| Reply::OrderProgress { lines, outcome }).ok_or_else(unknown)
 }
 
-fn watch_move(cx: &Context, operation: u64, from: u32) -> Result<Reply, ApiError> {
-    let watched = cx.moves.watch(operation, from);
+fn watch_move(cx: &Features, operation: u64, from: u32) -> Result<Reply, ApiError> {
+    let watched = cx.moves.moves.watch(operation, from);
     let unknown = || ApiError::not_found("no such move on this node; it may have restarted");
     watched.map(|(lines, outcome)| Reply::Progress { lines, outcome }).ok_or_else(unknown)
 }
@@ -301,7 +305,7 @@ async fn give_up_copy(
     volume: VolumeId,
 ) -> Result<Reply, ApiError> {
     let spec = cx.map_view().volume(&volume).map(|listed| listed.spec.clone());
-    let master = cx.masters.of(volume).map(|(_, store)| store);
+    let master = cx.volumes.masters.of(volume).map(|(_, store)| store);
     let (Some(spec), true) = (spec, master == Some(from) && from != cx.me) else {
         return Err(ApiError::new(
             ErrorCode::Fenced,
@@ -309,7 +313,7 @@ async fn give_up_copy(
         ));
     };
     // Until it is gone the copy must not be made writable.
-    let Some(_exclusive) = cx.locks.begin_step(volume) else {
+    let Some(_exclusive) = cx.volumes.locks.begin_step(volume) else {
         let text = format!("the replica on {} is busy", cx.name);
         return Err(ApiError::new(ErrorCode::Busy, text));
     };

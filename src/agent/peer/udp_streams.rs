@@ -4,10 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
+use flocker_agent::node::data_dialer::StreamKind;
 use flocker_quic::{Connection, EndpointConfig};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::agent::node::data_dialer::StreamKind;
 
 /// The most flows that one peer forwards to this node.
 const MAX_FLOWS: usize = 32_768;

@@ -3,8 +3,7 @@
 use flocker_base::Name;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ProjectSpec;
-
-use crate::transfer::compose::normalized;
+use flocker_protocol::compose::normalized;
 
 /// What an alias stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,23 +6,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flocker_agent::catalog::browse::{Found, with_tree};
+use flocker_agent::catalog::selector::Known;
+use flocker_agent::context::{Context, lookup};
+use flocker_agent::state::docker_volumes::names;
+use flocker_agent::volume::staging::INCOMPLETE;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Name};
+use flocker_snapshots::context::SnapshotContext;
+use flocker_snapshots::mount;
+use flocker_snapshots::operations::blocking;
+use flocker_tasks::spawn_blocking;
 use rustix::mount::UnmountFlags;
 
 use super::aliases::{self, Target};
 use super::protocol::{Call, Reply, Request, Volume};
 use super::{DRIVER, volumes};
-use crate::agent::catalog::browse::{Found, with_tree};
-use crate::agent::catalog::selector::Known;
-use crate::agent::context::{Context, lookup};
-use crate::agent::snapshot::mount;
-use crate::agent::snapshot::operations::blocking;
-use crate::agent::state::docker_volumes::names;
-use crate::agent::volume::staging::INCOMPLETE;
 use crate::api::{ApiError, ErrorCode};
 use crate::engine::docker::inventory::{Daemon, DaemonError};
-use crate::task::spawn_blocking;
 
 /// Reads fail after this time. A container with its own schedule would otherwise back up one snapshot for ever.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(6 * 3600);
@@ -52,7 +53,7 @@ impl Readers {
     /// `None` if the call is not about an alias.
     pub(super) async fn answer(
         &self,
-        cx: &Arc<Context>,
+        cx: &Arc<SnapshotContext>,
         call: Call,
         request: &Request,
     ) -> Option<Reply> {
@@ -122,7 +123,7 @@ impl Readers {
 
     async fn mount(
         &self,
-        cx: &Arc<Context>,
+        cx: &Arc<SnapshotContext>,
         targets: &[Target],
         key: (String, String),
     ) -> Result<String, ApiError> {
@@ -150,7 +151,7 @@ impl Readers {
     }
 
     /// Returns whether there was such a mount.
-    async fn unmount(&self, cx: &Arc<Context>, key: &(String, String)) -> bool {
+    async fn unmount(&self, cx: &Arc<SnapshotContext>, key: &(String, String)) -> bool {
         match locked(&self.mounts).get_mut(key) {
             Some(reader) => reader.count = reader.count.saturating_sub(1),
             None => return false,
@@ -160,7 +161,7 @@ impl Readers {
     }
 
     /// Ends the mounts that are unused, or at least this old.
-    pub(super) async fn expire(&self, cx: &Arc<Context>, age: Duration) {
+    pub(super) async fn expire(&self, cx: &Arc<SnapshotContext>, age: Duration) {
         let (now, mut ended) = (cx.now(), Vec::new());
         locked(&self.mounts).retain(|_, reader| {
             let is_over = reader.count == 0 || now.saturating_since(reader.since) >= age;

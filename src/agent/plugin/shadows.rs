@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
 use flocker_base::sync::locked;
 use flocker_base::{Name, WallTime};
+use flocker_documents::finding::{Finding, Kind};
+use flocker_protocol::compose::normalized;
+use flocker_records::lifecycle::named;
 
 use super::aliases;
-use crate::agent::context::Context;
-use crate::agent::finding::{Finding, Kind};
-use crate::agent::state::lifecycle::named;
 use crate::engine::docker::inventory::{Container, Daemon, DaemonError};
-use crate::transfer::compose::normalized;
 
 /// How long a mount is reported: until after the next nightly backup.
 const REPORT_PERIOD: Duration = Duration::from_secs(25 * 3600);

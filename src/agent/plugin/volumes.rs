@@ -6,23 +6,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::placement::hosts;
+use flocker_agent::context::{Context, lookup};
+use flocker_agent::rpc::SnapshotCommand;
+use flocker_agent::state::docker_volumes::names;
+use flocker_agent::volume::log_directory;
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::{Edit, Listed, MapView};
 use flocker_gossip::model::{Birth, Failover, VolumePolicy, VolumeSpec};
+use flocker_placement::eligibility::{Host, Needs, Role, Tier, tier};
+use flocker_plan::deploy::project::set_of;
+use flocker_snapshots::context::SnapshotContext;
+use flocker_snapshots::{operations, trash};
+use flocker_tasks::spawn_blocking;
 use tokio::sync::mpsc;
 
 use super::options;
 use super::protocol::{Call, Reply, Request, Volume};
-use crate::agent::context::placement::hosts;
-use crate::agent::context::{Context, lookup};
-use crate::agent::deploy::project::set_of;
-use crate::agent::placement::eligibility::{Host, Needs, Role, Tier, tier};
-use crate::agent::rpc::SnapshotCommand;
-use crate::agent::snapshot::{operations, trash};
-use crate::agent::state::docker_volumes::names;
-use crate::agent::volume::log_directory;
 use crate::api::{ApiError, ErrorCode};
-use crate::task::spawn_blocking;
 
 /// Docker gives up on an answer after two minutes.
 pub(super) const MOUNT_TIMEOUT: Duration = Duration::from_secs(100);
@@ -34,7 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const KEPT: Duration = Duration::from_secs(7 * 86_400);
 
 /// Does what Docker asks.
-pub(super) async fn answer(cx: &Arc<Context>, call: Call, request: Request) -> Reply {
+pub(super) async fn answer(cx: &Arc<SnapshotContext>, call: Call, request: Request) -> Reply {
     let done = async {
         match call {
             Call::Activate => return Ok(activate(cx).await),
@@ -163,7 +164,7 @@ async fn unmount(cx: &Arc<Context>, volume: VolumeId, id: String) -> Result<Repl
 /// Makes a volume on one node: its master adds the copies and votes that are asked for.
 fn create(cx: &Context, name: Name, options: &BTreeMap<String, String>) -> Result<Reply, String> {
     let wanted = options::read(options)?;
-    let region = wanted.region.as_ref().unwrap_or(&cx.region);
+    let region = wanted.region.as_ref().unwrap_or(&cx.node.region);
     let (hosts, needs) = (hosts(cx, |_| false), Needs::default());
     let tier = |it: &Host| tier(it, &needs, Role::Replica);
     let fit = hosts.iter().filter(|it| it.candidate.region == *region && tier(it) != Tier::Unable);
@@ -183,7 +184,7 @@ fn create(cx: &Context, name: Name, options: &BTreeMap<String, String>) -> Resul
     Ok(Reply::default())
 }
 
-async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, String> {
+async fn mount(cx: &Arc<SnapshotContext>, name: &Name, id: String) -> Result<Reply, String> {
     let (began, shown) = (cx.now(), names::to_docker(name));
     loop {
         let found = cx.map_view().volume_named(name).cloned();
@@ -239,7 +240,7 @@ async fn mount(cx: &Arc<Context>, name: &Name, id: String) -> Result<Reply, Stri
 
 /// Whether this node may write to the volume, and nothing else has it in hand.
 fn leads(cx: &Context, volume: VolumeId) -> bool {
-    cx.writable_epoch(volume).is_some() && !cx.locks.is_paused(volume)
+    cx.writable_epoch(volume).is_some() && !cx.volumes.locks.is_paused(volume)
 }
 
 /// A mount that is counted, and is not if nobody comes to tell Docker of it.
@@ -269,7 +270,7 @@ async fn take(cx: &Arc<Context>, volume: &VolumeSpec, id: &str) -> Result<Option
         by_hand_alone(cx, volume).await?;
     }
     // No service is started meanwhile, and none of this node's copies changes.
-    let Some(_exclusive) = cx.locks.begin_step(volume.id) else { return Ok(None) };
+    let Some(_exclusive) = cx.volumes.locks.begin_step(volume.id) else { return Ok(None) };
     if cx.service_of(volume.id).is_some() || cx.instance_of(volume.id).is_some() {
         return Ok(None);
     }

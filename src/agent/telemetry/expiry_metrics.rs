@@ -2,22 +2,22 @@
 
 use std::fmt;
 
+use flocker_backup::diagnosis;
 use flocker_base::sync::locked;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::metrics::{Labelled, family};
-use crate::agent::context::Context;
-use crate::agent::state::backups::report;
+use crate::agent::features::Features;
 use crate::api::BackupRepository;
 
 #[derive(Debug)]
 pub(super) struct ExpiryMetrics([(&'static str, &'static str, Vec<Labelled<u64>>); 4]);
 
 impl ExpiryMetrics {
-    pub(super) fn of(cx: &Context) -> Self {
-        let status = report::status(&cx.map_view(), cx.clock.wall());
+    pub(super) fn of(cx: &Features) -> Self {
+        let status = diagnosis::status(&cx.map_view(), cx.clock.wall());
         let backups = |value: fn(&BackupRepository) -> Option<u64>| {
             let name = |row: &BackupRepository| {
                 row.volume.as_ref().map_or("(definitions)", |name| name.as_str()).to_owned()
@@ -25,7 +25,7 @@ impl ExpiryMetrics {
             let rows = status.repositories.iter().filter(|_| status.enabled);
             rows.filter_map(|row| Some((vec![("volume", name(row))], value(row)?))).collect()
         };
-        let acme = locked(&cx.ingress.acme);
+        let acme = locked(&cx.routing.ingress.acme);
         let ends = acme.hosts().filter_map(|(host, issued)| {
             Some((vec![("host", host.clone())], issued?.not_after.as_millis() / 1000))
         });

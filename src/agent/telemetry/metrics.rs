@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use flocker_agent::context::Context;
 use flocker_base::sync::locked;
 use flocker_proxy::RouteStats;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -31,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::status_metrics::{StatusCache, StatusSource};
-use crate::agent::context::Context;
+use crate::agent::features::Features;
 
 /// The form of the text: OpenMetrics.
 const FORM: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -43,7 +44,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Answers `GET /metrics` there until told to stop.
 pub(super) async fn run(
-    cx: Arc<Context>,
+    cx: Arc<Features>,
     address: SocketAddr,
     status: StatusSource,
     stop: CancellationToken,
@@ -84,7 +85,7 @@ async fn read(stream: TcpStream, router: Router) {
     }
 }
 
-async fn answer(State((cx, status)): State<(Arc<Context>, Arc<StatusCache>)>) -> Response {
+async fn answer(State((cx, status)): State<(Arc<Features>, Arc<StatusCache>)>) -> Response {
     let status = status.metrics(&cx).await;
     let mut text = String::new();
     let mut registry = Registry::default();
@@ -162,7 +163,7 @@ impl Figures {
             ended,
             lags,
             leases: count(led.len()),
-            services: count(locked(&cx.instances).len()),
+            services: count(locked(&cx.services.instances).len()),
             nodes: count(super::alive(&cx.members.borrow()).len()),
         }
     }

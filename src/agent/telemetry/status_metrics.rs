@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
 use flocker_base::BootTime;
 use futures_util::future::BoxFuture;
 use prometheus_client::collector::Collector;
@@ -11,7 +12,6 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::metrics::{Labelled, family};
-use crate::agent::context::Context;
 use crate::api::{Liveness, PoolStatus, ServiceState, Severity, SpaceUsed, Status, StatusReport};
 
 /// A status asks every peer, so scrapes within this time share one.

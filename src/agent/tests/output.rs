@@ -14,8 +14,8 @@ use crate::api::{
     VolumeRequest,
 };
 use crate::engine::fake::NO_SUCH_PROGRAM;
-use crate::render;
 use crate::style::Style;
+use flocker_cli::render;
 
 const PROJECT: &str = "shop";
 

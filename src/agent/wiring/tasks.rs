@@ -4,26 +4,32 @@ use std::net::{SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result};
+use flocker_agent::node::certificate;
+use flocker_agent::node::control_plane::ControlPlane;
+use flocker_agent::service::deadlines::{self, Fencing};
+use flocker_agent::service::{self};
+use flocker_agent::volume;
+use flocker_agent::volume::hooks::HookState;
 use flocker_base::sync::locked;
+use flocker_floating::interfaces::{Interfaces, Kernel};
 use flocker_gossip::lease::LeaseConfig;
+use flocker_moves::migration::{relief, relocate};
+use flocker_protocol::config::UpOptions;
 use flocker_quic::{Endpoint, Peers};
+use flocker_routes::ports;
+use flocker_snapshots::scrub;
+use flocker_transfers::endpoint;
+use flocker_transfers::takeover::compose_return;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::api::listener::Listener;
 use crate::agent::api::{AgentOperations, tokens};
-use crate::agent::config::UpOptions;
-use crate::agent::context::Context;
-use crate::agent::diagnosis;
+use crate::agent::features::Features;
 use crate::agent::maintenance::node_removal::{self, NodeRemoval};
-use crate::agent::node::certificate;
-use crate::agent::node::control_plane::ControlPlane;
-use crate::agent::node::interfaces::{Interfaces, Kernel};
-use crate::agent::operations::resumption;
+use crate::agent::maintenance::{self};
 use crate::agent::peer::data_port::{self, DataPort};
-use crate::agent::service::deadlines::{self, Fencing};
-use crate::agent::volume::hooks::HookState;
-use crate::agent::{Agent, ingress, maintenance, plugin, service, snapshot, telemetry, volume};
+use crate::agent::{Agent, diagnosis, plugin, resumption, telemetry};
 use crate::api::server::{ServerConfig, serve};
 use crate::api::socket::ApiSocket;
 
@@ -46,7 +52,7 @@ impl Agent {
     fn spawn<F: Future<Output = Result<()>> + Send + 'static>(
         &self,
         name: &str,
-        task: impl FnOnce(Arc<Context>, CancellationToken) -> F + Clone + Send + 'static,
+        task: impl FnOnce(Arc<Features>, CancellationToken) -> F + Clone + Send + 'static,
     ) {
         let cx = Arc::clone(&self.cx);
         self.supervisor.spawn(name, move |stop| task.clone()(Arc::clone(&cx), stop));
@@ -62,23 +68,35 @@ impl Agent {
         let hook_state = Arc::clone(&hooks);
         self.spawn("volumes", move |cx, stop| async move {
             let mut events = events.lock().await;
-            volume::controller::run(cx, replace_after, hook_state, &mut events, stop).await
+            let floating = Arc::clone(&cx.floating);
+            let other_lease = Box::new(move |lease| floating.on_lease_change(lease));
+            volume::controller::run(
+                cx.shared(),
+                replace_after,
+                hook_state,
+                &mut events,
+                other_lease,
+                stop,
+            )
+            .await
         });
         let events = Arc::new(tokio::sync::Mutex::new(plane.member_events));
         self.spawn("events", move |cx, stop| async move {
             cx.events.follow(&mut *events.lock().await, &*cx.clock, stop).await;
             Ok(())
         });
-        self.spawn("releases", crate::agent::operations::deployment::converge::watch);
-        self.spawn("pairs", maintenance::pairs::run);
-        self.spawn("waiting edits", volume::pending_edits::run);
+        self.spawn("releases", |cx, stop| {
+            flocker_releases::deployment::converge::watch(cx.shared(), stop)
+        });
+        self.spawn("pairs", |cx, stop| maintenance::pairs::run(cx.shared(), stop));
+        self.spawn("waiting edits", |cx, stop| volume::pending_edits::run(cx.shared(), stop));
         if let Some((address, listener)) = http {
             self.spawn_ingress(address, Arc::new(listener), options.https_port);
         }
         let interfaces = interfaces.unwrap_or_else(|| Arc::new(Kernel::new(options.http)));
         let timing = LeaseConfig::of(options.lease);
         self.spawn("floating addresses", move |cx, stop| {
-            ingress::floating::run(cx, interfaces, timing, stop)
+            flocker_floating::run(Arc::clone(&cx.floating), interfaces, timing, stop)
         });
         if options.join.is_some() && cx.map_view().nodes().count() == 1 {
             self.hold_edits_until_synchronised();
@@ -89,14 +107,46 @@ impl Agent {
             maintenance::pool::spawn(supervisor, cx, pool);
         }
         plugin::spawn(supervisor, cx);
-        diagnosis::notifications::spawn(supervisor, cx);
+        flocker_notifications::spawn(supervisor, cx, |cx| Box::pin(diagnosis::diagnose(cx)));
         volume::hooks::spawn(supervisor, cx, hooks);
-        maintenance::spawn(supervisor, cx);
-        snapshot::scrub::spawn(supervisor, cx);
+        self.spawn_maintenance();
+        scrub::spawn(supervisor, cx);
         service::spawn(supervisor, cx);
         volume::one_off::spawn(supervisor, cx);
-        snapshot::endpoint::spawn(supervisor, cx);
+        endpoint::spawn(supervisor, cx);
         self.spawn("operations", resumption::run);
+    }
+
+    /// The tasks that look after this node, its data and its features.
+    fn spawn_maintenance(&self) {
+        self.spawn("upkeep", |cx, stop| maintenance::run(cx.shared(), stop));
+        self.spawn("disk", |cx, stop| maintenance::disk_health::watch_disk(cx.shared(), stop));
+        #[cfg(target_env = "gnu")]
+        self.supervisor.spawn("heap", maintenance::heap::run);
+        self.spawn("pool", |cx, stop| maintenance::space::watch_pool(cx.shared(), stop));
+        self.spawn("sizes", |cx, stop| maintenance::space::measure_volumes(cx.shared(), stop));
+        self.spawn("event sharing", |cx, stop| {
+            maintenance::event_history::share(cx.shared(), stop)
+        });
+        self.spawn("event history", |cx, stop| maintenance::event_history::run(cx.shared(), stop));
+        flocker_backup::spawn(&self.supervisor, &self.cx);
+        self.spawn("local data", |cx, stop| service::local_data::run(cx.shared(), stop));
+        self.spawn("compose", |cx, stop| compose_return::watch(cx.shared(), stop));
+        self.spawn("shared storage", |cx, stop| {
+            maintenance::shared_storage::run(cx.shared(), stop)
+        });
+        self.spawn("acme", |cx, stop| flocker_routes::acme::run(Arc::clone(&cx.routing), stop));
+        self.spawn("dns", |cx, stop| flocker_routes::dns::run(Arc::clone(&cx.routing), stop));
+        self.spawn("clock", |cx, stop| {
+            maintenance::clock_drift::watch(Arc::clone(&cx.moves), stop)
+        });
+        self.spawn("peers", |cx, stop| maintenance::reachability::watch(cx.shared(), stop));
+        self.spawn("service health", |cx, stop| {
+            maintenance::service_health::watch(cx.shared(), stop)
+        });
+        self.spawn("routes", |cx, stop| flocker_routes::conflicts::watch(cx.shared(), stop));
+        self.spawn("relocation", |cx, stop| relocate::run(Arc::clone(&cx.moves), stop));
+        self.spawn("pressure", |cx, stop| relief::run(Arc::clone(&cx.moves), stop));
     }
 
     /// With its empty map, a node that has just joined would deploy an existing project again, on new volumes.
@@ -117,7 +167,7 @@ impl Agent {
         let (endpoint, peers) = resources.data.clone();
         node_removal::restore_flag(&self.cx);
         let removal = Arc::new(NodeRemoval {
-            cx: Arc::clone(&self.cx),
+            cx: Arc::clone(&self.cx.moves),
             data_peers: peers.clone(),
             book: book.clone(),
             refused: standing.refused.clone(),
@@ -136,16 +186,20 @@ impl Agent {
         });
         let guard = self.guard.clone();
         let fencing = resources.fencing;
-        self.spawn("guard deadlines", move |cx, stop| deadlines::run(cx, guard, fencing, stop));
+        self.spawn("guard deadlines", move |cx, stop| {
+            deadlines::run(cx.shared(), guard, fencing, stop)
+        });
         let redemptions = standing.redemptions.clone();
-        self.spawn("tokens", move |cx, stop| tokens::clear(cx, redemptions, stop));
+        self.spawn("tokens", move |cx, stop| tokens::clear(cx.shared(), redemptions, stop));
     }
 
     /// The ports that clients come to.
     fn spawn_ingress(&self, address: SocketAddr, listener: Arc<StdListener>, https_port: u16) {
-        self.spawn("ports", move |cx, stop| ingress::run(cx, address, https_port, stop));
+        self.spawn("ports", move |cx, stop| {
+            ports::run(Arc::clone(&cx.routing), address, https_port, stop)
+        });
         self.spawn("published ports", move |cx, stop| {
-            ingress::published::run(cx, address, https_port, stop)
+            ports::published::run(Arc::clone(&cx.routing), address, https_port, stop)
         });
         self.spawn("http proxy", move |cx, stop| async move {
             let listener = listener.try_clone().and_then(TcpListener::from_std);

@@ -17,7 +17,11 @@ use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::free_space;
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_protocol::config::UpOptions;
+use flocker_protocol::config::storage::StorageChoice;
+use flocker_protocol::style::Style;
 use flocker_replicate::backend::memory::MemoryBackend;
+use flocker_restic::BackupStore;
 use flocker_simulator::{Host, NodeClock, guard};
 use futures_util::FutureExt as _;
 use rand::SeedableRng as _;
@@ -32,16 +36,12 @@ mod tests;
 
 use super::tasks::Resources;
 use crate::agent::api::AgentOperations;
-use crate::agent::config::UpOptions;
-use crate::agent::config::storage::StorageChoice;
-use crate::agent::context::Context;
+use crate::agent::features::Features;
 use crate::agent::{Agent, Platform};
 use crate::api::client::Client;
 use crate::api::{TokenCreate, TokenOperations as _};
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
-use crate::restic::BackupStore;
-use crate::style::Style;
 use members::MemberView;
 
 /// One service `db` with the volume `data`, which has one replica if there is a node for it.
@@ -107,7 +107,7 @@ pub(crate) struct TestCluster {
 
 /// One agent.
 pub(crate) struct TestNode {
-    pub(crate) cx: Arc<Context>,
+    pub(crate) cx: Arc<Features>,
     /// The same engine as in the context, for injecting failures.
     pub(crate) engine: Arc<FakeEngine>,
     /// The API, as the CLI would call it.

@@ -3,28 +3,30 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flocker_agent::context::Context;
+use flocker_agent::diagnosis::primaries::is_primary;
+use flocker_agent::service::monitor;
+use flocker_agent::state::runs::one_off;
+use flocker_agent::state::stateless;
 use flocker_base::clock::millis;
 use flocker_base::sync::locked;
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_model::exec::Output;
+use flocker_plan::model::Decode as _;
+use flocker_protocol::control::{Extras, LastExit};
+use flocker_protocol::session::{Container, Definition, Inventory, Request, answer};
+use flocker_records::isolation;
+use flocker_records::lifecycle::{self, Phase, schedule};
+use flocker_records::view::networks_of;
+use flocker_releases::lifecycle::dependencies;
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 
 use super::session;
-use crate::agent::context::Context;
-use crate::agent::diagnosis::primaries::is_primary;
-use crate::agent::model::Decode as _;
-use crate::agent::operations::control;
-use crate::agent::operations::lifecycle::dependencies;
-use crate::agent::routing::networks::Networks;
-use crate::agent::service::monitor;
-use crate::agent::state::lifecycle::{self, Phase, one_off, schedule};
-use crate::agent::state::{isolation, stateless};
+use crate::agent::api::exec::control;
 use crate::engine::{CheckState, Instance, Session};
-use crate::transfer::control::{Extras, LastExit};
-use crate::transfer::session::{Container, Definition, Inventory, Request, answer};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -68,7 +70,7 @@ fn specs<'a>(view: &'a MapView, names: &[Name]) -> Vec<&'a ServiceSpec> {
 
 fn definitions(cx: &Context, services: &[Name]) -> BTreeMap<Name, Definition> {
     let view = cx.map_view();
-    let networks = Networks::of(&view);
+    let networks = networks_of(&view);
     let define = |spec: &ServiceSpec| {
         let published = networks.published().filter(|(_, of, _)| of.id == spec.id);
         let published = published.map(|(.., port)| format!("{port}->{}", port.target_text()));
@@ -165,10 +167,10 @@ fn absent(cx: &Context, spec: &ServiceSpec, id: ServiceId) -> Container {
         one_off: false,
         health: None,
         age_ms: 0,
-        restarts: locked(&cx.runs.restarts).get(&id).copied().unwrap_or(0),
+        restarts: locked(&cx.services.runs.restarts).get(&id).copied().unwrap_or(0),
         processes: Vec::new(),
         revision: None,
-        last_exit: cx.runs.stops.last_exit(id, cx.now()),
+        last_exit: cx.services.runs.stops.last_exit(id, cx.now()),
         docker: Value::Null,
     }
 }
@@ -181,8 +183,9 @@ async fn describe(cx: &Context, id: ServiceId) -> Option<Value> {
 
 fn health(cx: &Context, instance: &Instance) -> &'static str {
     let id = instance.service;
-    let stateless = locked(&cx.stateless.state).own.get(&id).map(|own| own.condition);
-    let condition = stateless.unwrap_or_else(|| cx.readiness.condition(id, instance.epoch));
+    let stateless = locked(&cx.services.stateless.state).own.get(&id).map(|own| own.condition);
+    let condition =
+        stateless.unwrap_or_else(|| cx.services.readiness.condition(id, instance.epoch));
     if condition.is_unhealthy() || matches!(cx.engine.check(id), CheckState::Failing(_)) {
         "unhealthy"
     } else if condition.is_healthy() {

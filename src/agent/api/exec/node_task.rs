@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use flocker_agent::context::Context;
 use flocker_base::Name;
+use flocker_protocol::control::NodeTask;
+use flocker_protocol::session::{Request, broken};
 
 use super::{deliver, named, relay, session};
-use crate::agent::context::Context;
 use crate::api::{ApiError, Duplex};
 use crate::engine::Session;
 use crate::engine::docker::inventory::Daemon;
-use crate::transfer::control::NodeTask;
-use crate::transfer::session::{Request, broken};
 
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ pub(super) async fn serve(
     if let NodeTask::StopTimeout(services, seconds) = &task {
         let (view, timeout) = (cx.map_view(), seconds.map(u64::from).map(Duration::from_secs));
         for service in services.iter().filter_map(|name| view.service_named(name)) {
-            cx.runs.stops.set_timeout(service.spec.id, timeout, cx.now());
+            cx.services.runs.stops.set_timeout(service.spec.id, timeout, cx.now());
         }
     }
     if store != cx.me {

@@ -2,23 +2,22 @@
 
 use std::sync::Arc;
 
+use flocker_agent::context::{Context, admission, barrier, lookup};
+use flocker_agent::volume::one_off::{self, Slot, exchange};
 use flocker_base::WallTime;
 use flocker_gossip::model::ServiceSpec;
+use flocker_protocol::exchange::Place;
+use flocker_protocol::run::{Process, Start};
+use flocker_protocol::session::{Request, broken};
 use tokio::sync::oneshot;
 
 use super::session::{gone, open};
 use super::{carry, finish, named, relay};
-use crate::agent::context::{Context, barrier, lookup};
-use crate::agent::operations::admission;
-use crate::agent::volume::one_off::{self, Slot, exchange};
 use crate::api::attach::{Said, say};
 use crate::api::{ApiError, Duplex, ErrorCode};
 use crate::engine::Launch;
 use crate::engine::docker::inventory::Daemon;
 use crate::engine::docker::label;
-use crate::transfer::exchange::Place;
-use crate::transfer::run::{Process, Start};
-use crate::transfer::session::{Request, broken};
 
 type Stream = Box<dyn Duplex>;
 

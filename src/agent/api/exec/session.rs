@@ -1,13 +1,24 @@
-//! Serves the requests of [`crate::transfer::session`], for the command line and for peers.
+//! Serves the requests of [`flocker_protocol::session`], for the command line and for peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_agent::context::capabilities::{self, Capability};
+use flocker_agent::context::lookup::{find_service, require_member};
+use flocker_agent::context::{Context, admission};
+use flocker_agent::node::image_store::is_name;
+use flocker_agent::service::logins;
+use flocker_agent::volume::one_off::{self, Slot};
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_model::exec::{CopyEnd, Input, LogQuery, Output};
+use flocker_protocol::run::Process;
+use flocker_protocol::session::{Action, Request, broken};
+use flocker_releases::context::ReleaseContext;
+use flocker_releases::deployment::{registry_logins, run_definition};
+use flocker_releases::isolation;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -16,22 +27,12 @@ use super::{
     OPEN_TIMEOUT, REQUEST_TIMEOUT, begin, carry, deliver, finish, id_there, inventory, logs, named,
     relay, run, running_on,
 };
-use crate::agent::context::Context;
-use crate::agent::context::capabilities::{self, Capability};
-use crate::agent::context::lookup::{find_service, require_member};
-use crate::agent::node::image_store::is_name;
-use crate::agent::operations::deployment::{registry_logins, run_definition};
-use crate::agent::operations::isolation;
-use crate::agent::operations::{admission, control, upgrade};
-use crate::agent::service::logins;
-use crate::agent::volume::one_off::{self, Slot};
+use crate::agent::api::exec::{control, upgrade};
 use crate::api::attach::{MOST_BYTES, Said, say};
 use crate::api::{ApiError, Duplex, ErrorCode};
 use crate::engine::docker::IDLE_ENTRYPOINT;
 use crate::engine::{Launch, Session};
 use crate::manifest::SecretValue;
-use crate::transfer::run::Process;
-use crate::transfer::session::{Action, Request, broken};
 
 /// A request follows a volume that moves, but not for ever.
 const MAX_HOPS: u8 = 4;
@@ -41,7 +42,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Stream = Box<dyn Duplex>;
 
-pub(crate) async fn serve(cx: &Arc<Context>, mut stream: Stream) {
+pub(crate) async fn serve(cx: &Arc<ReleaseContext>, mut stream: Stream) {
     if let Err(error) = Box::pin(handle(cx, &mut stream)).await {
         let error = ApiError { message: cx.with_names(&error.message), ..error };
         finish(&mut stream, &Said::failed(&error)).await;
@@ -50,7 +51,7 @@ pub(crate) async fn serve(cx: &Arc<Context>, mut stream: Stream) {
     drop(timeout(CLEANUP_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await);
 }
 
-async fn handle(cx: &Arc<Context>, stream: &mut Stream) -> Result<(), ApiError> {
+async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), ApiError> {
     let frame = timeout(REQUEST_TIMEOUT, flocker_quic::frame::read_frame(stream, MOST_BYTES)).await;
     let request = serde_json::from_slice(&frame.map_err(broken)?.map_err(broken)?);
     require_member(cx)?;

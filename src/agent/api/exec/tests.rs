@@ -127,7 +127,7 @@ async fn the_log_of_an_update_that_was_rolled_back_comes_before_that_of_the_old_
     host.engine.print(old.service, "serving\n");
     cluster.up(&file("v2")).await;
     let new = eventually("a new instance is ready", async || {
-        let state = flocker_base::sync::locked(&host.cx.stateless.state);
+        let state = flocker_base::sync::locked(&host.cx.services.stateless.state);
         state.own.iter().find(|(id, it)| **id != old.service && it.is_ready()).map(|(id, _)| *id)
     })
     .await;

@@ -8,9 +8,8 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use flocker_base::sync::locked;
+use flocker_restic::{BackupCall, BackupStore};
 use serde_json::{Value, json};
-
-use crate::restic::{BackupCall, BackupStore};
 
 /// A directory has no content.
 type Files = BTreeMap<PathBuf, Option<Vec<u8>>>;

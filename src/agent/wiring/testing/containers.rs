@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use flocker_agent::context::lookup;
+use flocker_records::{images, updates};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::UnixListener;
 
 use super::{Profile, TestCluster, TestNode, eventually, name};
-use crate::agent::context::lookup;
-use crate::agent::state::{images, updates};
 use crate::api::{ApiError, Operations as _, ProjectReply, ProjectRequest, ServiceState};
 use crate::manifest::loader::{self, Loaded, Options};
 

@@ -1,11 +1,11 @@
 //! Nodes that join or are removed, and records that two nodes write at once.
 
+use flocker_agent::volume::pending_edits;
 use flocker_base::ServiceId;
 use flocker_gossip::map::{Amendment, Edit, NodeChange};
 use flocker_gossip::model::Removal;
 
 use super::*;
-use crate::agent::volume::pending_edits;
 use crate::api::{DownRequest, Operations as _, ProblemKind, VolumeRequest};
 
 async fn has_problem(node: &TestNode, kind: ProblemKind) -> bool {
@@ -57,7 +57,8 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
 
 #[tokio::test]
 async fn a_replica_is_not_discarded_on_an_outdated_placement() {
-    use crate::agent::volume::replica_gc::{Why, discard};
+    use flocker_agent::volume::replica_gc::Why;
+    use flocker_agent::volume::replica_gc::discard;
     let cluster = TestCluster::start(2).await;
     cluster.deploy(DATABASE).await;
     let volume = cluster.nodes[0].volume("data");

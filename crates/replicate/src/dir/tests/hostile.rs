@@ -79,7 +79,6 @@ fn file(size: u64, extents: Vec<Extent>) -> Kind {
     Kind::File { size, links: 1, content: Content::Direct(extents) }
 }
 
-#[expect(clippy::too_many_lines, reason = "a table of hostile trees, one a line")]
 #[test]
 fn trees_that_climb_out_or_lie_are_refused() {
     let chunk = b"evil".to_vec();

@@ -1,0 +1,43 @@
+//! The core of the agent: the node's components, the state that all features share, and the two controllers that
+//! keep volumes and services as the map specifies.
+//!
+//! It knows no feature above it. Routes reach it only through [`routing::Routes`].
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `volume` | the reconcile loop of volumes, with failover and handover |
+//! | `service` | stateless services, images, health and updates |
+//! | `diagnosis` | the reports of the nodes, and the status that is built from them |
+//! | `catalog`, `network`, `secrets` | reading snapshots; the network between containers; setting secrets |
+//! | `context` | [`context::Context`], and the queries and checks that several features share |
+//! | `state` | what the tasks share, apart from the tasks |
+//! | `node` | the state directory, identity, storage and control plane |
+//! | `rpc` | the messages between agents |
+//!
+//! A module may import only from the lines below its own. Modules on one line are independent.
+//!
+//! ```layers
+//! diagnosis
+//! volume
+//! service
+//! catalog network secrets
+//! context routing
+//! state
+//! node
+//! names rpc
+//! ```
+
+#![allow(missing_docs, reason = "this crate is internal")]
+
+pub mod catalog;
+pub mod context;
+pub mod diagnosis;
+pub mod names;
+pub mod network;
+pub mod node;
+pub mod routing;
+pub mod rpc;
+pub mod secrets;
+pub mod service;
+pub mod state;
+pub mod volume;

@@ -1,0 +1,60 @@
+//! Finds out whether a port of a local container is open, and in which state the container is.
+
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_network::State;
+use flocker_network::admission::{MAX_WAIT, Probe};
+use flocker_network::kernel::sockets;
+
+use crate::context::Context;
+use crate::state::network::{Container, Stage};
+
+/// A server may open its other ports this long after the one that made it ready.
+const PORT_GRACE: Duration = Duration::from_secs(3);
+
+pub(super) fn state(cx: &Context, container: &mut Container) -> State {
+    let (mut state, id, now) = (State::default(), container.instance, cx.now());
+    if container.stage == Stage::Created {
+        return state;
+    }
+    let (condition, is_stopping) = if container.is_stateless() {
+        locked(&cx.services.stateless.state)
+            .own
+            .get(&id)
+            .map(|it| (it.condition, it.ends))
+            .unwrap_or_default()
+    } else {
+        (
+            cx.services.readiness.condition(id, container.endpoint.epoch),
+            cx.services.readiness.is_withdrawn(id),
+        )
+    };
+    let latest = now + if condition.is_routable { PORT_GRACE } else { MAX_WAIT };
+    container.settles = Some(container.settles.map_or(latest, |it| it.min(latest)));
+    state.is_primary = container.endpoint.state.is_primary;
+    state.is_settled = container.settles <= Some(now);
+    (state.is_routable, state.is_healthy, state.is_stopping) =
+        (condition.is_routable, condition.is_healthy(), is_stopping);
+    state
+}
+
+/// `None` if no container runs at that address.
+pub(super) fn local(cx: &Context, at: SocketAddrV4) -> Option<Probe> {
+    let containers = &mut cx.network.local().containers;
+    let container = containers
+        .iter_mut()
+        .find(|it| it.stage == Stage::Active && it.endpoint.address == *at.ip())?;
+    if container.joined.as_ref()?.is_sandboxed {
+        // Its sockets cannot be seen. Once it has started, it refuses a connection to a closed port itself.
+        let state = state(cx, container);
+        return Some(Probe {
+            is_open: (state.is_routable || state.is_settled) && !state.is_stopping,
+            state,
+        });
+    }
+    // In this order: a container is marked as stopping before its ports close.
+    let is_open = sockets::is_listening(&container.namespace()?, at).ok()?;
+    Some(Probe { is_open, state: state(cx, container) })
+}

@@ -1,0 +1,42 @@
+//! What runs services apart from the volume controller: stateless services, images, deployed
+//! files, secret files, the record of each service's progress, updates, and the guard's deadlines.
+
+pub mod bundles;
+pub mod deadlines;
+pub mod docker_stops;
+pub mod gate;
+pub mod images;
+pub mod local_data;
+pub mod logins;
+mod mirrors;
+pub mod monitor;
+pub mod pairs;
+pub mod progress;
+pub mod resizing;
+pub mod secrets;
+pub mod stateless;
+pub mod stats;
+pub mod turns;
+pub mod updates;
+
+use std::sync::Arc;
+
+use flocker_tasks::supervisor::Supervisor;
+
+use crate::context::Context;
+
+/// Starts the tasks of this layer, apart from the guard's.
+pub fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    for spawn in [
+        images::spawn,
+        bundles::spawn,
+        docker_stops::spawn,
+        mirrors::spawn,
+        progress::spawn,
+        stateless::controller::spawn,
+        turns::spawn,
+        updates::spawn,
+    ] {
+        spawn(supervisor, cx);
+    }
+}

@@ -1,0 +1,191 @@
+//! Tells the guard how long each service may run. A service with a volume never starts without a
+//! lease, none starts without the guard, and no deadline exceeds the lease.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use async_trait::async_trait;
+use flocker_api::{ApiError, ErrorCode};
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Clock, Epoch, VolumeId};
+use flocker_engine::guard::{ClientConfig, Guard, GuardError, Protected};
+use flocker_engine::process::ProcessEngine;
+use flocker_engine::{Engine, Launch, LaunchGate, ProcessGroup};
+use flocker_gossip::lease::{LeaseConfig, Leases};
+use flocker_protocol::config::UpOptions;
+use flocker_tasks::supervisor::Supervisor;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::node::control_plane::ControlPlane;
+use crate::node::state_dir::{StateDir, engine_config};
+use crate::state::quiesce::Renewal;
+use crate::state::readiness::Admitted;
+
+/// Time between two looks at the leases.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A service is not started under a lease that ends sooner than this: it would be frozen before
+/// it is up.
+const ROOM_TO_START: Duration = Duration::from_millis(300);
+
+/// The times of a lease that the guard works by.
+#[derive(Clone, Copy, Debug)]
+pub struct Fencing {
+    /// How long before its lease's end a service is frozen.
+    pub freeze_lead: Duration,
+    /// How long it may then stand still, in case the lease is renewed after all.
+    pub(crate) frozen_limit: Duration,
+}
+
+impl Fencing {
+    pub const fn of(leases: &LeaseConfig) -> Self {
+        Self { freeze_lead: leases.freeze_lead, frozen_limit: leases.frozen_limit }
+    }
+}
+
+/// Lets services with volumes start under a lease alone, and puts them under the guard before their first
+/// instruction.
+pub(crate) struct LeaseGate {
+    pub(crate) leases: Leases,
+    pub(crate) guard: Guard,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) freeze_lead: Duration,
+    pub(crate) admitted: Admitted,
+}
+
+#[async_trait]
+impl LaunchGate for LeaseGate {
+    async fn admit(&self, launch: &Launch, group: ProcessGroup) -> std::result::Result<(), String> {
+        if launch.one_of.is_some() {
+            // It has no data that another node could write to: it runs on while its agent is away.
+            let (epoch, freeze_at, deadline) = (launch.epoch, BootTime::NEVER, BootTime::NEVER);
+            let protected = Protected { group, epoch, freeze_at, deadline };
+            return self.guard.protect(protected).await.map_err(|e| e.to_string());
+        }
+        let now = self.clock.boot();
+        let until = lease_end(&self.leases, launch.volume, launch.epoch, now)
+            .ok_or("this node no longer holds the volume's lease")?;
+        let freeze_at = until.saturating_sub(self.freeze_lead);
+        if until != BootTime::NEVER && freeze_at < now + ROOM_TO_START {
+            return Err("its lease is about to expire".to_owned());
+        }
+        let freeze_at = if until == BootTime::NEVER { until } else { freeze_at };
+        let protected = Protected { group, epoch: launch.epoch, freeze_at, deadline: until };
+        self.guard.protect(protected).await.map_err(|e| e.to_string())?;
+        locked(&self.admitted).insert(launch.service, (launch.volume, launch.epoch));
+        Ok(())
+    }
+}
+
+/// Starts the guard, or finds the one that is there, and opens the engine under it.
+pub async fn engine_and_guard(
+    options: &UpOptions,
+    state_dir: &StateDir,
+    plane: &ControlPlane,
+    supervisor: &Supervisor,
+    clock: &Arc<dyn Clock>,
+    substitute: Option<&OpenEngine>,
+    fencing: Fencing,
+) -> Result<(Arc<dyn Engine>, Guard, Admitted)> {
+    let mut engine = engine_config(&state_dir.folder)?;
+    let incarnation = state_dir.db.incarnation();
+    let mut config = ClientConfig::new(engine.exe.clone(), engine.guard_dir.clone(), incarnation);
+    config.frozen_limit = fencing.frozen_limit;
+    config.watchdog = match &options.watchdog {
+        Some(device) => {
+            Some(std::path::absolute(device).context("cannot resolve the watchdog device path")?)
+        }
+        None => None,
+    };
+    let (guard, link) = Guard::connect_or_spawn(config).await.map_err(|error| match error {
+        GuardError::Refused(why) => ApiError::new(ErrorCode::Usage, why)
+            .hint("specify a watchdog device that no other process uses, or omit --watchdog")
+            .into(),
+        other => anyhow::Error::from(other),
+    })?;
+    let link = Arc::new(Mutex::new(Some(link)));
+    supervisor.spawn("guard link", move |stop| {
+        let link = locked(&link).take();
+        async move {
+            match link {
+                Some(link) => Ok(link.run(stop).await?),
+                // It ended for good: the agent stops for it, see `wait`.
+                None => Ok(()),
+            }
+        }
+    });
+    let admitted = Admitted::default();
+    let gate = LeaseGate {
+        admitted: Arc::clone(&admitted),
+        leases: plane.leases.clone(),
+        guard: guard.clone(),
+        clock: Arc::clone(clock),
+        freeze_lead: fencing.freeze_lead,
+    };
+    engine.docker = Some(plane.containers.config(state_dir));
+    let (containers, asked_by) = (Arc::clone(&plane.containers), Arc::clone(clock));
+    supervisor.spawn("docker", move |stop| {
+        let (containers, clock) = (Arc::clone(&containers), Arc::clone(&asked_by));
+        async move { containers.run(clock, stop).await }
+    });
+    if let Some(open) = substitute {
+        return Ok((open(Arc::new(gate)), guard, admitted));
+    }
+    let engine = ProcessEngine::open(engine, Arc::clone(clock), Some(Arc::new(gate)))?;
+    Ok((Arc::new(engine), guard, admitted))
+}
+
+fn lease_end(leases: &Leases, volume: VolumeId, epoch: Epoch, now: BootTime) -> Option<BootTime> {
+    leases.holds(volume, epoch, now)
+}
+
+/// Moves the guard's deadlines along with the leases, until told to stop.
+pub async fn run(
+    cx: Arc<Context>,
+    guard: Guard,
+    fencing: Fencing,
+    stop: CancellationToken,
+) -> Result<()> {
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+        match renewal(&cx, fencing).tell(&guard, &*cx.engine).await {
+            Ok(unmoved) => {
+                locked(&cx.volumes.admitted).retain(|service, _| !unmoved.contains(service));
+                for service in unmoved {
+                    tracing::debug!(
+                        %service,
+                        "the guard has no deadline to extend for the service"
+                    );
+                }
+            }
+            // The old deadlines stand, and the guard freezes what it holds in time.
+            Err(error) => tracing::warn!(%error, "cannot extend the guard's deadlines"),
+        }
+    }
+}
+
+/// Until when what runs or is being started here may run, by the leases as they are now.
+fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
+    let now = cx.now();
+    let instances = locked(&cx.services.instances);
+    let mut admitted = locked(&cx.volumes.admitted);
+    admitted.retain(|service, _| instances.iter().all(|i| i.service != *service));
+    let starting =
+        admitted.iter().map(|(service, (volume, epoch))| (*service, *volume, *epoch, None));
+    let running = instances.iter().map(|i| (i.service, i.volume, i.epoch, i.to_resume));
+    let mut renewal = Renewal::default();
+    for (service, volume, epoch, stop) in running.chain(starting) {
+        let Some(until) = lease_end(&cx.leases, volume, epoch, now) else { continue };
+        let never = until == BootTime::NEVER;
+        let freeze_at = if never { until } else { until.saturating_sub(fencing.freeze_lead) };
+        renewal.add((service, epoch), (freeze_at, until), stop, &cx.volumes.snapshotting);
+    }
+    renewal
+}
+
+/// Opens an engine that asks the gate before each start.
+pub type OpenEngine = Box<dyn Fn(Arc<dyn LaunchGate>) -> Arc<dyn Engine> + Send + Sync>;

@@ -1,0 +1,173 @@
+//! Looks after what containers write outside their volumes: publishes where that is, and deletes the
+//! files of exited containers that will not be restarted here.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use flocker_base::{BootTime, ServiceId, StoreId};
+use flocker_engine::Instance;
+use flocker_engine::docker::LayerUsage;
+use flocker_gossip::model::RebalanceMode;
+use flocker_records::annotations::{
+    LOCAL_DATA, LOCAL_FILES, PENDING_STOP, START_EMPTY, STARTS, UNHEALTHY,
+};
+use flocker_records::{lifecycle, local_data};
+use flocker_tasks::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::service::stateless;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// A container is measured again after this many times as long as its measurement took.
+const PAUSE_FACTOR: u32 = 2000;
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// The longest path that is published, in characters.
+const MAX_PATH: usize = 200;
+/// The most places that are published for one container.
+const MAX_PATHS: usize = 12;
+
+/// For each instance's process, when to measure again and its annotations.
+pub type Measured = HashMap<u32, (BootTime, Vec<(String, String)>)>;
+
+pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
+    let mut measured = Measured::new();
+    while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+        let (cx, instances) = (Arc::clone(&cx), cx.engine.instances().await);
+        let looked = spawn_blocking(move || {
+            cx.engine.retain_layers(&|service| wanted_layers(&cx, service));
+            publish(&cx, &measure(&cx, &instances, &mut measured));
+            measured
+        });
+        measured = looked.await?;
+    }
+    Ok(())
+}
+
+/// Measures every container now, and returns the annotations that say what was found.
+pub async fn refresh(cx: &Arc<Context>) -> Option<BTreeMap<String, String>> {
+    let instances = cx.engine.instances().await;
+    let cx = Arc::clone(cx);
+    let measuring = spawn_blocking(move || {
+        let found = measure(&cx, &instances, &mut Measured::new());
+        publish(&cx, &found);
+        found
+    });
+    measuring.await.ok()
+}
+
+/// What is published about one container.
+pub fn annotations(service: ServiceId, node: StoreId, usage: LayerUsage) -> Vec<(String, String)> {
+    let text = |path: &Path| path.to_string_lossy().chars().take(MAX_PATH).collect::<String>();
+    let notable = if usage.bytes >= local_data::MIN_MIB << 20 {
+        Some(text(&usage.directory))
+    } else {
+        usage.database.map(|path| text(&path) + local_data::SMALL)
+    };
+    let mut paths = usage.paths;
+    // Too many places are named by their parents.
+    while paths.len() > MAX_PATHS {
+        let depth = paths.iter().map(|path| path.components().count()).max().unwrap_or(1);
+        paths = paths
+            .iter()
+            .map(|path| path.components().take(depth - 1).collect::<PathBuf>())
+            .collect();
+        paths.dedup();
+    }
+    paths.sort_by_key(|path| !usage.directory.starts_with(path));
+    let paths: Vec<_> = paths.iter().map(|path| text(path)).collect();
+    let files = (!paths.is_empty()).then(|| (LOCAL_FILES.path(&(service, node)), paths.join("\0")));
+    notable.map(|path| (LOCAL_DATA.path(&(service, node)), path)).into_iter().chain(files).collect()
+}
+
+/// The keys of the layers that a service may start on here. `None` if it has been removed.
+fn wanted_layers(cx: &Context, id: ServiceId) -> Option<Vec<String>> {
+    let view = cx.map_view();
+    let service = &view.service(&id)?.spec;
+    let has_left = match service.volume_id() {
+        Some(volume) => cx.volumes.masters.of(volume).is_some_and(|(_, master)| master != cx.me),
+        None => {
+            !cx.services.stateless.wants(id)
+                && stateless::has_healthy_instance(cx, id)
+                && !service.stopped
+        }
+    };
+    let keys = || {
+        [service, &lifecycle::effective(&view, service)]
+            .map(|spec| lifecycle::layer_key(&view, spec))
+    };
+    Some(if has_left { Vec::new() } else { keys().into() })
+}
+
+/// The annotations for this node's containers. `rebalance: auto` declares that their files may be lost.
+pub fn measure(
+    cx: &Context,
+    instances: &[Instance],
+    measured: &mut Measured,
+) -> BTreeMap<String, String> {
+    let (view, mut before) = (cx.map_view(), std::mem::take(measured));
+    let mut found = BTreeMap::new();
+    for instance in instances {
+        let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
+        let rules = view.progress(&id).and_then(|record| record.spec.rules.as_ref());
+        let is_job = view.service(&id).is_none_or(|listed| listed.spec.options().job);
+        if is_job || rules.is_some_and(|rules| rules.rebalance == Some(RebalanceMode::Auto)) {
+            continue;
+        }
+        let began = cx.now();
+        let recent = before.remove(&instance.pid).filter(|(next, _)| began < *next);
+        let (next, own) = recent.unwrap_or_else(|| {
+            let own =
+                annotations(id, cx.me, cx.engine.layer_usage(instance.service).unwrap_or_default());
+            (began + ((cx.now() - began) * PAUSE_FACTOR).min(MAX_PAUSE), own)
+        });
+        found.extend(own.clone());
+        measured.insert(instance.pid, (next, own));
+    }
+    // A stopped container keeps its files.
+    for (service, ..) in local_data::listed(&view).filter(|(_, node, _)| *node == cx.me) {
+        let runs = instances.iter().any(|instance| {
+            instance.one_of.map_or(instance.service, |one_of| one_of.service) == service.id
+        });
+        let stays = match service.volume_id() {
+            Some(volume) => cx.volumes.masters.of(volume).is_none_or(|(_, master)| master == cx.me),
+            None => service.stopped || cx.services.stateless.wants(service.id),
+        };
+        if !runs && stays {
+            let key = (service.id, cx.me);
+            for family in [LOCAL_DATA, LOCAL_FILES] {
+                found.extend(family.readable(&view, &key).map(|value| (family.path(&key), value)));
+            }
+        }
+    }
+    found
+}
+
+/// Also removes the annotations of services that no longer exist.
+pub fn publish(cx: &Context, found: &BTreeMap<String, String>) {
+    let view = cx.map_view();
+    let mut changes = local_data::updates(&view, found);
+    let is_gone = |id: &ServiceId| view.service(id).is_none();
+    changes.extend(UNHEALTHY.keys(&view).filter(is_gone).map(|id| UNHEALTHY.remove(&id)));
+    let is_obsolete = |(id, node): &(ServiceId, StoreId)| *node == cx.me && is_gone(id);
+    changes.extend(STARTS.keys(&view).filter(is_obsolete).map(|key| STARTS.remove(&key)));
+    changes
+        .extend(PENDING_STOP.keys(&view).filter(is_obsolete).map(|key| PENDING_STOP.remove(&key)));
+    let is_void = |id: &ServiceId| is_gone(id) && START_EMPTY.get(&view, id).is_err();
+    changes.extend(START_EMPTY.keys(&view).filter(is_void).map(|id| START_EMPTY.remove(&id)));
+    for family in [LOCAL_DATA, LOCAL_FILES] {
+        for key @ (service, node) in family.keys(&view) {
+            if is_gone(&service) || (node == cx.me && !found.contains_key(&family.path(&key))) {
+                changes.push(family.remove(&key));
+            }
+        }
+    }
+    if !changes.is_empty()
+        && let Err(error) = cx.map.edit_annotated(&[], &changes)
+    {
+        tracing::warn!(%error, "cannot record which containers have data outside their volumes");
+    }
+}

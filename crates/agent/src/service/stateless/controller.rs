@@ -1,0 +1,496 @@
+//! The reconcile loop of stateless services. It starts nothing until it has heard from the other
+//! nodes, or it would run every instance itself.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Incarnation, ServiceId, StoreId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::map::view::Listed;
+use flocker_gossip::membership::Liveness;
+use flocker_gossip::model::{FailureAction, ServiceSpec};
+use flocker_placement::instances::Site;
+use flocker_plan::model::Decode as _;
+use flocker_proxy::Place;
+use flocker_records::instance::limits::{self, STATELESS};
+use flocker_records::instance::{Health, Retry};
+use flocker_records::lifecycle::{self, Phase};
+use flocker_records::{isolation, spec_hash, updates};
+use flocker_tasks::SpawnBoxed as _;
+use flocker_tasks::supervisor::Supervisor;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+mod failures;
+mod reports;
+mod sites;
+
+use super::executor;
+use super::reconcile::{self, Act, Pace};
+use super::singleton::{self, Obstacle, Peer, is_singleton};
+use crate::context::error::StepError;
+use crate::context::{Context, colocation};
+use crate::rpc::StatelessReport;
+use crate::service::monitor::Monitors;
+use crate::state;
+use crate::state::runs::one_off;
+use crate::state::stateless::LocalInstance;
+
+/// The longest time between two looks while there is something to look after.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The same while there is nothing.
+const REST: Duration = Duration::from_secs(30);
+/// For so long a node that has just come may still have to say what it runs.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Instances that are started and stopped at the same time.
+const MAX_STEPS: usize = 16;
+
+/// Starts the loop.
+pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
+    let cx = Arc::clone(cx);
+    supervisor.spawn("instances", move |stop| run(Arc::clone(&cx), stop));
+}
+
+struct Controller {
+    cx: Arc<Context>,
+    steps: JoinSet<(ServiceId, ServiceId, Result<(), StepError>)>,
+    telling: JoinSet<(StoreId, u64, Option<StatelessReport>)>,
+    asked: BTreeSet<StoreId>,
+    monitors: Monitors,
+    /// Failures of services, and of peers to answer.
+    failed: HashMap<ServiceId, Retry>,
+    silent: HashMap<StoreId, Retry>,
+    /// Since when an image is missing, and until when others are to run the service.
+    lacking: HashMap<ServiceId, BootTime>,
+    unable: HashMap<ServiceId, BootTime>,
+    /// The nodes that take instances, and what follows for each service.
+    sites: Vec<Site>,
+    rules: sites::Rules,
+    projects: sites::Projects,
+    targets: HashMap<ServiceId, Target>,
+    shown: HashMap<ServiceId, Vec<Place>>,
+}
+
+/// A service's definition, and how many instances each node is to run.
+type Share = (u64, Arc<BTreeMap<StoreId, u16>>);
+
+/// How often each node is to run a service, as long as nodes and service are the same.
+struct Target {
+    of: Arc<Listed<ServiceSpec>>,
+    /// What its secrets are.
+    secrets: u64,
+    is_isolated: bool,
+    definition: u64,
+    counts: Arc<BTreeMap<StoreId, u16>>,
+}
+
+async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
+    let (mut map, mut members) = (cx.map.watch(), cx.members.clone());
+    let mut exits = cx.engine.exits();
+    let mut state = Controller {
+        cx: Arc::clone(&cx),
+        steps: JoinSet::new(),
+        telling: JoinSet::new(),
+        asked: BTreeSet::new(),
+        monitors: Monitors::default(),
+        failed: HashMap::new(),
+        silent: HashMap::new(),
+        lacking: HashMap::new(),
+        unable: HashMap::new(),
+        sites: Vec::new(),
+        rules: Vec::new(),
+        projects: sites::Projects::default(),
+        targets: HashMap::new(),
+        shown: HashMap::new(),
+    };
+    // What an earlier run of this loop had begun is found again among what runs.
+    locked(&cx.services.stateless.state).own.clear();
+    loop {
+        while let Ok(exit) = exits.try_recv() {
+            state.ended(&exit);
+        }
+        let pause = state.look().await;
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            () = cx.services.stateless.woken.notified() => {}
+            changed = map.changed() => changed?,
+            changed = members.changed() => changed.context("the membership service has stopped")?,
+            Some(done) = state.steps.join_next() => state.finished(done?),
+            Some(told) = state.telling.join_next() => state.told(told?),
+            Ok(exit) = exits.recv() => state.ended(&exit),
+            () = tokio::time::sleep(pause) => {}
+        }
+    }
+}
+
+impl Controller {
+    /// Looks, and starts what is to be done. Answers when to look again.
+    async fn look(&mut self) -> Duration {
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
+        let mut running = cx.engine.instances().await;
+        running.retain(|i| i.one_of.is_some() && !one_off::is_one_off(i.service));
+        cx.services.stateless.runs(&running, now);
+        self.monitors.sync(&cx, &running);
+        let view = cx.map_view();
+        let many = view.services().filter(|s| s.spec.volume.is_none()).cloned().collect::<Vec<_>>();
+        let settled = self.place(&view);
+        self.targets.retain(|id, _| view.service(id).is_some());
+        let own = self.own();
+        let mut wanted = BTreeSet::new();
+        for service in &many {
+            let fallback = lifecycle::fallback(&view, &service.spec);
+            let spec = fallback.as_ref().unwrap_or(&service.spec);
+            let phase = lifecycle::phase(&view, spec);
+            if service.spec.stopped || matches!(phase, Phase::Exited(_)) {
+                let left = own.get(&service.spec.id).filter(|_| settled);
+                left.into_iter().flatten().for_each(|(id, _)| self.stop(service.spec.id, *id));
+                continue;
+            }
+            let (definition, counts) = self.target(service);
+            let definition =
+                fallback.as_ref().map_or(definition, |it| state::stateless::definition(&view, it));
+            let target = self.keep_job(spec, (definition, counts));
+            if target.1.contains_key(&cx.me) {
+                wanted.insert(service.spec.id);
+            }
+            let here = own.get(&service.spec.id).map_or(&[][..], Vec::as_slice);
+            self.act(spec, &target, here, settled && phase == Phase::Active);
+        }
+        let is_gone = |id: &ServiceId| view.service(id).is_none_or(|it| it.spec.volume.is_some());
+        for (service, left) in own.iter().filter(|(id, _)| settled && is_gone(id)) {
+            left.iter().for_each(|(id, _)| self.stop(*service, *id));
+        }
+        {
+            let mut state = locked(&cx.services.stateless.state);
+            state.wanted = wanted;
+            state.unable = self.unable.keys().copied().collect();
+            state.begun = true;
+        }
+        self.tell(&view);
+        let places = cx.services.stateless.places(|store| cx.incarnation_of(store));
+        if places != self.shown {
+            self.shown = places;
+            cx.refresh_routes();
+        }
+        let at_rest = many.is_empty() && own.is_empty() && settled && self.silent.is_empty();
+        if at_rest { REST } else { LOOK_EVERY }
+    }
+
+    /// Finds out which nodes take instances. Says whether all that live have said what they run, or had the time.
+    fn place(&mut self, view: &MapView) -> bool {
+        let (cx, now) = (&self.cx, self.cx.now());
+        self.unable.retain(|_, until| now < *until);
+        let witness = view.node(&cx.me).is_some_and(|node| node.spec.witness);
+        let leaves = cx.shutting_down.load(Ordering::Relaxed) || cx.removed.is_set();
+        let members = cx.members.borrow().clone();
+        let together = colocation::all(cx);
+        let mut state = locked(&cx.services.stateless.state);
+        state.takes = !witness && !leaves;
+        let mut sites = Vec::from_iter(state.takes.then(|| {
+            let unable = self.unable.keys().copied().collect::<BTreeSet<_>>().into_iter().collect();
+            let runs =
+                state.own.values().filter(|it| !it.ends).map(|it| (it.service, it.definition, 1));
+            let place = (cx.node.region.clone(), cx.node.zone.clone());
+            sites::site(cx, view, &together, (cx.me, place, cx.docker.answers()), unable, runs)
+        }));
+        let mut all_spoke = true;
+        let mut heard = BTreeSet::from([cx.me]);
+        for (store, member) in members.nodes.iter().filter(|(store, _)| **store != cx.me) {
+            if member.liveness != Liveness::Live {
+                continue;
+            }
+            let report = state.peer_reports.get(store);
+            match report.filter(|report| Incarnation(report.number.0) == member.incarnation) {
+                None => all_spoke &= now.saturating_since(member.since) >= REPORT_TIMEOUT,
+                Some(report) => {
+                    heard.insert(*store);
+                    let facts = &member.facts;
+                    let node = (*store, (facts.region.clone(), facts.zone.clone()), facts.docker);
+                    let runs = report.runs.iter().map(|it| (it.service, it.definition, it.all));
+                    let site =
+                        || sites::site(cx, view, &together, node, report.unable.clone(), runs);
+                    sites.extend(report.takes.then(site));
+                }
+            }
+        }
+        drop(state);
+        let rules = sites::rules(view);
+        let projects = sites::Projects::new(cx, together, &sites);
+        if sites != self.sites || rules != self.rules || projects != self.projects {
+            self.targets.clear();
+        }
+        self.sites = sites;
+        self.rules = rules;
+        self.projects = projects;
+        let mut nodes = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
+        let has_others = view.nodes().count() > 1;
+        let began = now.saturating_since(cx.node.started) >= REPORT_TIMEOUT;
+        all_spoke && (began || (has_others && nodes.all(|node| heard.contains(&node))))
+    }
+
+    /// The definition of a service, and how many instances each node is to run.
+    fn target(&mut self, service: &Arc<Listed<ServiceSpec>>) -> Share {
+        let spec = &service.spec;
+        let view = self.cx.map_view();
+        let secrets = spec_hash::revision(&view, spec);
+        let is_isolated = isolation::of(&view, spec).network;
+        let known = self.targets.get(&spec.id);
+        let is_same = |it: &&Target| {
+            Arc::ptr_eq(&it.of, service) && it.secrets == secrets && it.is_isolated == is_isolated
+        };
+        if let Some(known) = known.filter(is_same) {
+            return (known.definition, Arc::clone(&known.counts));
+        }
+        let counts = Arc::new(sites::shares(&view, &self.projects, spec, &self.sites));
+        let definition = state::stateless::definition(&view, spec);
+        if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
+            // That the former one failed says nothing of this one.
+            self.unable.remove(&spec.id);
+            self.failed.remove(&spec.id);
+        }
+        let (of, shared) = (Arc::clone(service), Arc::clone(&counts));
+        let target = Target { of, secrets, is_isolated, definition, counts: shared };
+        self.targets.insert(spec.id, target);
+        (definition, counts)
+    }
+
+    /// A job that has begun stays on its node, whichever nodes come and go.
+    fn keep_job(&self, spec: &ServiceSpec, (definition, counts): Share) -> Share {
+        if !spec.options().job {
+            return (definition, counts);
+        }
+        let (cx, state) = (&self.cx, locked(&self.cx.services.stateless.state));
+        let is_it = |service, of| service == spec.id && of == definition;
+        let here =
+            state.own.values().any(|own| is_it(own.service, own.definition)).then_some(cx.me);
+        let there = state
+            .peer_reports
+            .iter()
+            .filter(|(_, it)| it.runs.iter().any(|it| is_it(it.service, it.definition)));
+        let runner =
+            there.map(|(node, _)| *node).filter(|node| cx.is_live(*node)).chain(here).min();
+        (definition, runner.map_or(counts, |node| Arc::new([(node, 1)].into())))
+    }
+
+    /// The instances here that are not ending, by service.
+    fn own(&self) -> HashMap<ServiceId, Vec<(ServiceId, LocalInstance)>> {
+        let mut all: HashMap<ServiceId, Vec<(ServiceId, LocalInstance)>> = HashMap::new();
+        let state = locked(&self.cx.services.stateless.state);
+        for (id, own) in state.own.iter().filter(|(_, own)| !own.ends) {
+            all.entry(own.service).or_default().push((*id, *own));
+        }
+        all
+    }
+
+    /// Starts and stops what is due of one service.
+    fn act(
+        &mut self,
+        spec: &ServiceSpec,
+        (definition, counts): &Share,
+        here: &[(ServiceId, LocalInstance)],
+        settled: bool,
+    ) {
+        let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
+        if !settled || (here.is_empty() && !counts.contains_key(&cx.me)) {
+            return;
+        }
+        let lasts = |own: &LocalInstance| {
+            own.is_ready()
+                && own.definition == *definition
+                && now.saturating_since(own.since) >= STATELESS.stable
+        };
+        if here.iter().any(|(_, own)| lasts(own)) {
+            self.unable.remove(&spec.id);
+            self.failed.remove(&spec.id);
+        }
+        if !counts.is_empty() && !counts.contains_key(&cx.me) && is_singleton(&cx.map_view(), spec)
+        {
+            // Its successor on another node waits for this.
+            return here.iter().for_each(|(id, _)| self.stop(spec.id, *id));
+        }
+        let mut own: Vec<reconcile::Own> = here
+            .iter()
+            .map(|(id, own)| reconcile::Own {
+                id: *id,
+                current: own.definition == *definition,
+                ready: own.is_ready(),
+                hopeless: own.condition.health == Health::Expired,
+            })
+            .collect();
+        let others = self.others(spec.id, *definition, counts);
+        let runs = |store| others.get(&store).copied().unwrap_or_default();
+        while self.steps.len() < MAX_STEPS {
+            let next = reconcile::next(cx.me, counts, runs, &own);
+            match next.and_then(|act| reconcile::paced(act, self.pace(spec), (cx.me, counts), &own))
+            {
+                None => return,
+                // Stop-first waits until the successor can start.
+                Some(Act::Stop(_)) if next == Some(Act::Start) && !self.can_start(spec) => return,
+                Some(Act::Stop(id)) => {
+                    if own.iter().any(|it| it.id == id && it.hopeless) {
+                        self.count_failure(spec.id, !spec.options().setup().plain);
+                    }
+                    own.retain(|it| it.id != id);
+                    self.stop(spec.id, id);
+                }
+                Some(Act::Start) => {
+                    let Some(id) = self.start(spec, *definition) else { return };
+                    own.push(reconcile::Own { id, current: true, ready: false, hopeless: false });
+                }
+            }
+        }
+    }
+
+    fn pace(&self, spec: &ServiceSpec) -> Pace {
+        let view = self.cx.map_view();
+        let action = updates::pending(&view, spec).map(|it| it.policy.failure_action);
+        let state = locked(&self.cx.services.stateless.state);
+        // A restart passes the container's files on, so the old instance has to exit first.
+        let restarted = ServiceSpec { restarts: spec.restarts.wrapping_sub(1), ..spec.clone() };
+        let restarted = state::stateless::definition(&view, &restarted);
+        let is_restart = spec.options().setup().plain
+            && state.own.values().any(|own| {
+                own.service == spec.id
+                    && (own.definition == restarted || own.condition.health == Health::Expired)
+            });
+        Pace {
+            on_trial: action.is_some_and(|it| it != FailureAction::Continue),
+            stop_first: is_restart || updates::policy(&view, spec.id).stop_first,
+            is_ending: state.own.values().any(|it| it.service == spec.id && it.ends),
+        }
+    }
+
+    /// What other nodes run of a service, by their word.
+    fn others(
+        &self,
+        service: ServiceId,
+        definition: u64,
+        counts: &BTreeMap<StoreId, u16>,
+    ) -> BTreeMap<StoreId, reconcile::Runs> {
+        let state = locked(&self.cx.services.stateless.state);
+        let of = |store: &StoreId| {
+            let mut all = reconcile::Runs::default();
+            let runs = state.peer_reports.get(store).into_iter().flat_map(|report| &report.runs);
+            for runs in runs.filter(|runs| runs.service == service) {
+                all.all = all.all.saturating_add(runs.all);
+                all.ready = all.ready.saturating_add(runs.ready);
+                if runs.definition == definition {
+                    all.current = all.current.saturating_add(runs.ready);
+                } else {
+                    all.old = all.old.saturating_add(runs.all);
+                }
+            }
+            all
+        };
+        counts.keys().map(|store| (*store, of(store))).collect()
+    }
+
+    /// Whether another node may still run this singleton. Status says why, unless that is about to end.
+    fn may_run_elsewhere(&self, spec: &ServiceSpec) -> bool {
+        let (cx, members) = (&self.cx, self.cx.members.borrow().clone());
+        let peer = |store: StoreId| {
+            let since = members.nodes.get(&store).map_or(cx.node.started, |member| member.since);
+            let lists =
+                |report: &StatelessReport| report.runs.iter().any(|runs| runs.service == spec.id);
+            let runs = locked(&cx.services.stateless.state).peer_reports.get(&store).map(lists);
+            Peer { away: (!cx.is_live(store)).then(|| cx.now().saturating_since(since)), runs }
+        };
+        let view = cx.map_view();
+        let others = view.nodes().filter(|node| !node.spec.removed && node.spec.store != cx.me);
+        let why = match singleton::obstacle(
+            &others.map(|node| peer(node.spec.store)).collect::<Vec<_>>(),
+        ) {
+            None => return false,
+            Some(Obstacle::Running) => return true,
+            Some(Obstacle::Grace) => "it is replaced after a minute",
+            Some(Obstacle::Minority) => "only a majority of the nodes replaces it",
+        };
+        let why = format!("its only instance may still be running on an unreachable node: {why}");
+        cx.events.failed(cx.clock.wall(), &cx.name, spec, &why);
+        true
+    }
+
+    fn can_start(&self, spec: &ServiceSpec) -> bool {
+        self.cx.docker.can_run(spec)
+            && self.cx.images.suffice_for(spec)
+            && !(is_singleton(&self.cx.map_view(), spec) && self.may_run_elsewhere(spec))
+    }
+
+    /// Starts an instance, if that can be now.
+    fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
+        let (cx, now) = (&self.cx, self.cx.now());
+        if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
+            return None;
+        }
+        let here: Vec<ServiceId> =
+            locked(&cx.services.stateless.state).own.keys().copied().collect();
+        // In this order: an exit is in the map before it counts as decided.
+        if cx.services.runs.is_undecided(spec.id, |id| here.contains(&id)) || !cx.is_active(spec) {
+            return None;
+        }
+        if !cx.images.suffice_for(spec) {
+            let since = *self.lacking.entry(spec.id).or_insert(now);
+            if now.saturating_since(since) >= limits::IMAGE {
+                self.lacking.remove(&spec.id);
+                // Who looks for images says why.
+                self.count_failure(spec.id, true);
+            }
+            return None;
+        }
+        self.lacking.remove(&spec.id);
+        if !self.can_start(spec) {
+            return None;
+        }
+        if !self.failed.contains_key(&spec.id) {
+            // This is no retry, and whatever has delayed it is over.
+            cx.events.resolve_failures(spec.id);
+        }
+        let id = {
+            let mut state = locked(&cx.services.stateless.state);
+            let mut ids = (0..u16::MAX).map(|place| state::stateless::id_of(cx.me, spec.id, place));
+            let id = ids.find(|id| !state.own.contains_key(id))?;
+            state.own.insert(id, LocalInstance::new(spec.id, definition, now));
+            id
+        };
+        let (cx, spec) = (Arc::clone(cx), spec.clone());
+        self.steps.spawn_boxed(async move {
+            let service = spec.id;
+            let started = executor::start(&cx, id, spec.clone()).await;
+            if let Err(error) = &started {
+                cx.services.update_failures.did_not_start(
+                    &cx.map_view(),
+                    &spec,
+                    &error.to_string(),
+                );
+                locked(&cx.services.stateless.state).own.remove(&id);
+            }
+            (service, id, started)
+        });
+        Some(id)
+    }
+
+    /// Stops an instance in good order.
+    fn stop(&mut self, service: ServiceId, id: ServiceId) {
+        let view = self.cx.map_view();
+        if let Some(own) = locked(&self.cx.services.stateless.state).own.get_mut(&id) {
+            own.is_singleton =
+                view.service(&service).is_some_and(|listed| is_singleton(&view, &listed.spec));
+            own.ends = true;
+        }
+        let cx = Arc::clone(&self.cx);
+        self.steps.spawn_boxed(async move {
+            let stopped = executor::stop(&cx, id).await;
+            if stopped.is_err()
+                && let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id)
+            {
+                // It is found again and stopped anew.
+                (own.ends, own.left) = (false, false);
+            }
+            (service, id, stopped)
+        });
+    }
+}

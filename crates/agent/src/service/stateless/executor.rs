@@ -1,0 +1,172 @@
+//! Starts, drains and stops one instance. Every step can be interrupted and
+//! repeated.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_base::sync::locked;
+use flocker_base::{Epoch, ServiceId, VolumeId};
+use flocker_engine::{Container, EngineError, Launch, OneOf};
+use flocker_gossip::model::ServiceSpec;
+use flocker_plan::networks;
+use flocker_protocol::config::LONGEST_GRACE;
+use flocker_records::instance::limits::{STATELESS, STOP_GRACE};
+use flocker_records::lifecycle;
+use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
+use tokio::task::JoinSet;
+
+use crate::context::Context;
+use crate::context::error::StepError;
+use crate::service::{bundles, secrets};
+use crate::state::gate::{Permit, Unconditional};
+use crate::state::runs::one_off;
+use crate::state::stateless::{LocalInstance, definition, place_of};
+
+/// Time for peers to hear that an instance ends.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Then requests may still be on their way to it for so long.
+const ON_THE_WAY: Duration = Duration::from_millis(200);
+/// Time for others to serve in place of a node that stops.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Starts an instance; it may not answer yet.
+pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<(), StepError> {
+    let folder = cx.services.stateless.folder.join(id.to_string());
+    let made = folder.clone();
+    spawn_blocking(move || make_empty(&made)).await??;
+    bundles::unpack_for(cx, &service).await?;
+    let view = cx.map_view();
+    let secrets = secrets::files(cx, &view, &service).map_err(StepError::Secrets)?;
+    let one_of = Some(OneOf { service: service.id, definition: definition(&view, &service) });
+    let mut container = lifecycle::container(&view, &service).map_err(StepError::Unfit)?;
+    if let Some(container) = &mut container {
+        networks::name_replica(container, &service, id);
+    }
+    cx.services.runs.begin(id, &service);
+    let launch = Launch {
+        service: id,
+        name: service.name.clone(),
+        volume: VolumeId::from_bytes(*id.as_bytes()),
+        epoch: Epoch::ZERO,
+        container: container.map(|spec| Container { spec, volume_path: String::new() }),
+        command: service.command,
+        environment: service.environment,
+        folder,
+        host: cx.node.host,
+        health_path: service.health_path,
+        stop_grace: service.stop_grace,
+        one_of,
+        wanted_as: None,
+        secrets,
+    };
+    let instance =
+        cx.engine.start(&launch).await.inspect_err(|_| cx.services.runs.retain(|it| it != id))?;
+    if let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id) {
+        (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, cx.now());
+    }
+    tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, "started an instance");
+    if cx.shutting_down.load(std::sync::atomic::Ordering::Relaxed) {
+        // The node began to leave meanwhile, and could not stop what did not run yet.
+        return end(cx, id, launch.stop_grace.min(LONGEST_GRACE)).await;
+    }
+    Ok(())
+}
+
+fn make_empty(folder: &Path) -> std::io::Result<()> {
+    remove_folder(folder)?;
+    std::fs::create_dir_all(folder)
+}
+
+fn remove_folder(folder: &Path) -> std::io::Result<()> {
+    match std::fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Stops an instance that was marked to end: peers hear of it first, then it finishes what it has.
+pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
+    let Some(own) = own(cx, id) else { return Ok(()) };
+    cx.network.wake();
+    if own.condition.is_routable {
+        cx.services.stateless.until_told(&cx.live_peers(), NOTIFY_TIMEOUT).await;
+        tokio::time::sleep(ON_THE_WAY).await;
+    }
+    if let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id) {
+        own.left = true;
+    }
+    cx.refresh_routes();
+    if let Some(place) = own.place {
+        // Without a successor, its clients would never leave.
+        let has_successor =
+            cx.services.stateless.places(|node| cx.incarnation_of(node)).contains_key(&own.service);
+        let limit = if has_successor { STATELESS.drain } else { NOTIFY_TIMEOUT };
+        let routed = tokio::time::timeout(limit, cx.network.until_quiet(own.pid));
+        let (left, _in_time) =
+            tokio::join!(cx.proxy.left(own.service, place, STATELESS.drain), routed);
+        if left > 0 {
+            tracing::warn!(service = %own.service, left, "interrupting in-flight requests");
+        }
+    }
+    let timeout = cx.services.runs.stops.timeout(own.service, cx.now());
+    end(cx, id, timeout.unwrap_or_else(|| grace(cx, Some(own)))).await
+}
+
+fn grace(cx: &Context, own: Option<LocalInstance>) -> Duration {
+    let (view, service) = (cx.map_view(), own.map(|own| own.service));
+    let service = service.and_then(|service| view.service(&service).map(|it| it.spec.stop_grace));
+    service.unwrap_or(STOP_GRACE)
+}
+
+fn own(cx: &Context, id: ServiceId) -> Option<LocalInstance> {
+    locked(&cx.services.stateless.state).own.get(&id).copied()
+}
+
+async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepError> {
+    match cx.engine.stop(id, grace, &Permit::always(Unconditional::Stateless)).await {
+        Ok(_) | Err(EngineError::NotHere { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let folder = cx.services.stateless.folder.join(id.to_string());
+    let removed = spawn_blocking(move || remove_folder(&folder)).await;
+    locked(&cx.services.stateless.state).own.remove(&id);
+    Ok(removed??)
+}
+
+/// What an agent does with its instances before it ends by wish. If others can, they serve first.
+pub async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
+    let mut one_offs = cx.engine.instances().await;
+    one_offs.retain(|it| it.one_of.is_some() && one_off::is_one_off(it.service));
+    let permit = Permit::always(Unconditional::Shutdown);
+    let stops: Vec<_> =
+        one_offs.iter().map(|it| cx.engine.stop(it.service, STOP_GRACE, &permit)).collect();
+    tokio::join!(futures_util::future::join_all(stops), evacuate_services(cx, hand_over));
+}
+
+async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
+    cx.services.stateless.wake();
+    if hand_over && !cx.live_peers().is_empty() {
+        let replaced = async {
+            while !locked(&cx.services.stateless.state).own.is_empty() {
+                tokio::time::sleep(ON_THE_WAY / 4).await;
+            }
+        };
+        if tokio::time::timeout(REPLACE_TIMEOUT, replaced).await.is_ok() {
+            return;
+        }
+        tracing::warn!("stopping instances before their replacements are ready");
+    }
+    let left: Vec<ServiceId> = locked(&cx.services.stateless.state).own.keys().copied().collect();
+    let mut ending = JoinSet::new();
+    for id in left {
+        let cx = Arc::clone(cx);
+        let grace = grace(&cx, own(&cx, id)).min(LONGEST_GRACE);
+        ending.spawn_boxed(async move {
+            if let Err(error) = end(&cx, id, grace).await {
+                tracing::warn!(%error, "cannot stop an instance");
+            }
+        });
+    }
+    ending.join_all().await;
+}

@@ -1,0 +1,475 @@
+//! `flocker deploy`: loads the files, builds their images, and sends the result to the agent.
+
+mod build;
+mod check;
+pub(crate) mod compose;
+mod files;
+mod local_images;
+mod logins;
+pub(super) mod pull;
+pub(crate) mod run;
+mod selection;
+mod takeover;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use flocker_api::{
+    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectRequest,
+    ReleaseReply, ServiceReply, ServiceRequest, ServiceStatus,
+};
+use flocker_base::Name;
+use flocker_manifest as manifest;
+use flocker_manifest::Deployment;
+use flocker_manifest::loader::{self, Build, Diagnostic, LoadError, Loaded, Options, Severity};
+use flocker_manifest::project::{Project, Storage};
+use flocker_model::{EngineKind, ImagePin};
+use flocker_protocol::messages::TakeoverOptions;
+
+use super::services::show_changed;
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
+use crate::args::Move;
+use crate::args::projects::Files;
+use crate::args::services::Deploy;
+use crate::error;
+use crate::names::Spelled;
+use crate::output::{self, Ended};
+use crate::render::values::clean;
+pub(super) use local_images::local_docker_socket;
+
+/// How long services are waited for after a deployment.
+const WAITING: Duration = Duration::from_secs(300);
+/// The agent ends its waits itself; its answer gets this much longer.
+const ANSWER: Duration = Duration::from_secs(15);
+
+pub(crate) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended> {
+    let (files, services) = selection::split(args)?;
+    if let [file, places] = &files[..] {
+        let loaded = manifest::load_placed(file, places);
+        let (deployment, places) = loaded.map_err(|error| error::of_manifest(&error))?;
+        return deploy_version1(context, args, deployment, places).await;
+    }
+    let options = Options {
+        files: [files, args.files.clone()].concat(),
+        env_files: args.env_files.clone(),
+        profiles: args.profiles.clone(),
+        ..options(args.project_name.as_deref())?
+    };
+    let source =
+        load(context, options, &services, |_| !args.no_deps).map_err(|ended| match ended {
+            // The argument may as well be a misspelt file.
+            Ended::Failed(error) if error.code == ErrorCode::NotFound => {
+                ApiError { code: ErrorCode::FileMissing, ..error }.into()
+            }
+            ended => ended,
+        });
+    match source? {
+        Source::Project(prepared) => deploy_project(context, args, *prepared).await,
+        Source::Version1(deployment) => {
+            deploy_version1(context, args, deployment, BTreeMap::new()).await
+        }
+    }
+}
+
+enum Source {
+    Project(Box<Prepared>),
+    Version1(Deployment),
+}
+
+#[derive(Clone)]
+struct Prepared {
+    project: Project,
+    builds: Vec<Build>,
+    details: loader::Details,
+    directory: PathBuf,
+    is_partial: bool,
+}
+
+/// Loads the files. With `services`, it keeps only those and the dependencies that it `follows`.
+fn load(
+    context: &Context,
+    mut options: Options,
+    services: &[Name],
+    follows: impl Fn(&Name) -> bool,
+) -> Result<Source, Ended> {
+    let mut loaded = loader::load_with_details(&options);
+    let has_all = matches!(&loaded, Ok((Loaded::Project(project, _), ..))
+        if !services.iter().any(|name| project.disabled_services.contains(name)));
+    // Naming a service activates it. The standard input cannot be read again.
+    if !services.is_empty() && !has_all && !options.files.contains(&"-".into()) {
+        options.profiles = vec!["*".to_owned()];
+        loaded = loader::load_with_details(&options);
+    }
+    let (loaded, diagnostics, details) = loaded.map_err(|error| refusal(context, error))?;
+    report(context, &diagnostics);
+    let (mut project, mut builds) = match loaded {
+        Loaded::Project(project, builds) => (*project, builds),
+        Loaded::Version1(deployment) if services.is_empty() => {
+            return Ok(Source::Version1(deployment));
+        }
+        Loaded::Version1(_) => return Err(no_project().into()),
+    };
+    let is_partial = !services.is_empty();
+    if is_partial {
+        selection::keep(&mut project, &mut builds, services, follows)?;
+    }
+    let directory = loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
+    Ok(Source::Project(Box::new(Prepared { project, builds, details, directory, is_partial })))
+}
+
+fn no_project() -> ApiError {
+    ApiError::new(ErrorCode::Usage, "Flocker 1 files do not belong to a project")
+}
+
+pub(super) fn options_with(context: &Context, source: &Files) -> Result<Options, ApiError> {
+    Ok(Options {
+        files: source.files.clone(),
+        env_files: source.env_files.clone(),
+        profiles: source.profiles.clone(),
+        ..options(context.global.project_name.as_deref())?
+    })
+}
+
+/// The loader's options for this process's directory and environment.
+pub(crate) fn options(project_name: Option<&str>) -> Result<Options, ApiError> {
+    let directory = std::env::current_dir()
+        .map_err(|it| error::of_io(format!("cannot find the working directory: {it}"), &it))?;
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect();
+    let project_name = project_name.map(str::to_owned);
+    Ok(Options { directory, project_name, environment, ..Options::default() })
+}
+
+fn report(context: &Context, diagnostics: &[Diagnostic]) {
+    for diagnostic in diagnostics {
+        if diagnostic.severity != Severity::Note || !context.quiet() {
+            output::note(&clean(&diagnostic.to_string()));
+        }
+    }
+}
+
+/// Prints why the files are refused. With `--json` that is one error, with a line for each problem.
+pub(super) fn refusal(context: &Context, error: LoadError) -> Ended {
+    match error {
+        LoadError::File(error) => error::of_manifest(&error).into(),
+        LoadError::Invalid(diagnostics) if context.json() => {
+            let errors = diagnostics.iter().filter(|it| it.severity == Severity::Error);
+            let (lines, hints): (Vec<_>, Vec<_>) =
+                errors.map(|it| (it.fault.to_string(), it.fault.hint.as_str())).unzip();
+            ApiError::new(ErrorCode::BadManifest, lines.join("\n")).hint(hints.join("\n")).into()
+        }
+        LoadError::Invalid(diagnostics) => {
+            report(context, &diagnostics);
+            Ended::Code(ErrorCode::BadManifest.exit_code())
+        }
+    }
+}
+
+async fn deploy_project(context: &Context, args: &Deploy, prepared: Prepared) -> Result<(), Ended> {
+    if args.check {
+        let Prepared { project, builds, .. } = prepared;
+        return check::show(
+            context,
+            Some(project.name),
+            (project.deployment, project.storage),
+            project.endpoints,
+            builds,
+        );
+    }
+    context.announce(&prepared.project.name)?;
+    let project = prepared.project.name.clone();
+    let (ReleaseReply { reply, release, .. }, is_takeover) =
+        Box::pin(submit(context, args, prepared)).await?;
+    for note in reply.notes.iter().filter(|_| !context.quiet()) {
+        output::note(&format!("note: {}", clean(note)));
+    }
+    match reply.outcome {
+        ProjectOutcome::Planned(plan) => return show_plan(context, plan),
+        ProjectOutcome::Deployed(changes) => show_changes(context, changes)?,
+        ProjectOutcome::Fetching(_) => {
+            return Err(ApiError::internal("nothing was deployed").into());
+        }
+    }
+    compose::warn_of_stopped(context, reply.services.values().cloned().collect()).await;
+    let waiting = async {
+        let ready = until_ready(context, reply.services.into_values().collect()).await?;
+        // Another release may have come before the wait began.
+        let names = context.names().await?.projects;
+        if release.is_some()
+            && names.iter().any(|own| own.name == project && own.release != release)
+        {
+            return Err(flocker_protocol::releases::replaced(&project).into());
+        }
+        show_changed(context, ready)
+    };
+    match (args.wait, is_takeover) {
+        (false, _) => Ok(()),
+        (true, false) => waiting.await,
+        (true, true) => takeover::unless_terminated(waiting).await,
+    }
+}
+
+/// Sends the project with its files and images. Also returns whether that was a takeover.
+async fn submit(
+    context: &Context,
+    args: &Deploy,
+    prepared: Prepared,
+) -> Result<(ReleaseReply, bool), Ended> {
+    let Assembled { request, directory, takeover } =
+        Box::pin(assemble(context, args, prepared)).await?;
+    let Some((options, local)) = takeover else {
+        return Ok((send(context, &request, directory).await?, false));
+    };
+    Ok((Box::pin(takeover::deploy(context, options, request, directory, local)).await?, true))
+}
+
+/// A request whose files and images the agent has.
+struct Assembled {
+    request: ProjectRequest,
+    directory: String,
+    /// If volumes are to be filled first: how, and the keys of the relative paths to send.
+    takeover: Option<(TakeoverOptions, BTreeSet<Name>)>,
+}
+
+async fn assemble(
+    context: &Context,
+    args: &Deploy,
+    prepared: Prepared,
+) -> Result<Assembled, Ended> {
+    let Prepared { mut project, mut builds, details, directory, is_partial } = prepared;
+    let client = context.client(CHANGING);
+    super::routes::check_agent(context, &project.deployment).await?;
+    let options = takeover::options(args, details.self_named);
+    let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await?;
+    flocker_protocol::compose::allow_creation(&mut project, &found.blank);
+    if is_partial {
+        check_partial(context, args, (&project, &directory), found.is_found).await?;
+    }
+    if args.isolate {
+        super::isolation::request(context, &mut project).await?;
+    }
+    let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
+    let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
+    if !args.build {
+        let pulled = pull::before_build(context, &project.deployment, &details.prebuilt, args.plan);
+        let available = unless_interrupted(Box::pin(pulled), NOTHING_CHANGED).await?;
+        builds.retain(|build| !available.contains(&build.tag));
+    }
+    let sent = local_images::send(context, &project.deployment, &builds, args.plan);
+    unless_interrupted(Box::pin(sent), NOTHING_CHANGED).await?;
+    for image in &builds {
+        let id =
+            unless_interrupted(build::image_id(context, image, args.plan), NOTHING_CHANGED).await?;
+        for service in &mut project.deployment.services {
+            if let (EngineKind::Container(container), Some(id)) = (&mut service.engine, &id)
+                && container.image == image.tag
+            {
+                container.pin = Some(ImagePin { id: id.clone(), ..ImagePin::default() });
+            }
+        }
+        if args.plan && !context.quiet() {
+            output::note(&format!("note: the image {} would be built", clean(&image.tag)));
+        }
+    }
+    let request = request(args, project).await?;
+    let takeover = (found.is_found || !local.is_empty()).then_some((options, local));
+    Ok(Assembled { request, directory: directory.to_string_lossy().into_owned(), takeover })
+}
+
+/// Refuses a deployment of some services where the agent has to see all of them.
+async fn check_partial(
+    context: &Context,
+    args: &Deploy,
+    (project, directory): (&Project, &Path),
+    is_takeover: bool,
+) -> Result<(), ApiError> {
+    let deployed = context.names().await?.projects.into_iter().find(|own| own.name == project.name);
+    let elsewhere =
+        deployed.and_then(|own| own.directory).filter(|own| Path::new(own) != directory);
+    let text = if is_takeover || args.clone_from.is_some() {
+        "a project is cloned, or taken over from Docker Compose, only as a whole".to_owned()
+    } else if let Some(other) = elsewhere.filter(|_| !project.explicit_name && !args.adopt) {
+        format!(
+            "project {} was deployed from {other}, and without -p or 'name:' it may be another application",
+            project.name
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorCode::Usage, text).hint("deploy all of its services first"))
+}
+
+/// Repeats the request while the agent is fetching images.
+async fn send(
+    context: &Context,
+    request: &ProjectRequest,
+    directory: String,
+) -> Result<ReleaseReply, ApiError> {
+    let (limit, interrupted) =
+        if request.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
+    let (client, bar) = (context.client(limit).deploying_from(directory), context.bar());
+    loop {
+        let reply = unless_interrupted(client.release_project(request), interrupted).await?;
+        let ProjectOutcome::Fetching(images) = &reply.reply.outcome else { return Ok(reply) };
+        if !context.quiet() {
+            output::note(&format!("pulling {}", clean(&images.join(", "))));
+            bar.show(&format!("waiting for {} image(s)", images.len()));
+        }
+    }
+}
+
+async fn request(args: &Deploy, project: Project) -> Result<ProjectRequest, ApiError> {
+    let logins = if args.plan { BTreeMap::new() } else { logins::read(&project.deployment).await };
+    if args.keep_login && logins.is_empty() {
+        let text = "there is no Docker login for the registries of these images";
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("run 'docker login' first"));
+    }
+    Ok(ProjectRequest {
+        project,
+        plan: args.plan,
+        remove_orphans: args.remove_orphans,
+        adopt: (args.adopt || args.no_adopt).then_some(args.adopt),
+        clone_from: args.clone_from.clone(),
+        logins,
+        keep_logins: args.keep_login,
+    })
+}
+
+async fn deploy_version1(
+    context: &Context,
+    args: &Deploy,
+    deployment: Deployment,
+    places: BTreeMap<Name, String>,
+) -> Result<(), Ended> {
+    let flags =
+        [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login, args.takeover.take_over];
+    let has_source = args.clone_from.is_some() || args.takeover.take_over_from.is_some();
+    if args.project_name.is_some() || has_source || flags.contains(&true) {
+        let hint = "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from, --take-over and --keep-login";
+        return Err(no_project().hint(hint).into());
+    }
+    if args.check {
+        return check::show(
+            context,
+            None,
+            (deployment, Storage::default()),
+            BTreeMap::new(),
+            Vec::new(),
+        );
+    }
+    let places = nodes_of(context, &deployment, places).await?;
+    if args.plan {
+        let client = context.client(READING);
+        let plan = unless_interrupted(client.plan(deployment), NOTHING_CHANGED).await?;
+        return show_plan(context, plan);
+    }
+    let services: Vec<Name> = deployment.services.iter().map(|it| it.name.clone()).collect();
+    let client = context.client(CHANGING);
+    let reply = unless_interrupted(client.deploy(deployment), MAY_GO_ON).await?;
+    show_changes(context, reply)?;
+    if services.is_empty() || (!args.wait && places.is_empty()) {
+        return Ok(());
+    }
+    wait(context, services).await?;
+    bring(context, places).await
+}
+
+async fn wait(context: &Context, services: Vec<Name>) -> Result<(), Ended> {
+    show_changed(context, until_ready(context, services).await?)
+}
+
+pub(crate) async fn until_ready(
+    context: &Context,
+    services: Vec<Name>,
+) -> Result<ServiceReply, ApiError> {
+    let within = context.timeout().unwrap_or(WAITING);
+    let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+    let client = context.client_with(within.saturating_add(ANSWER));
+    let request = ServiceRequest::Await { services, within_ms };
+    unless_interrupted(client.service(&request, context.steps()), MAY_GO_ON).await
+}
+
+/// The nodes on which services with volumes are to be, each given by its name or address.
+async fn nodes_of(
+    context: &Context,
+    deployment: &Deployment,
+    places: BTreeMap<Name, String>,
+) -> Result<Vec<(Name, Name)>, Ended> {
+    if places.is_empty() {
+        return Ok(Vec::new());
+    }
+    let status = unless_interrupted(context.client(READING).status(), NOTHING_CHANGED).await?;
+    let mut found = Vec::new();
+    for (service, at) in places {
+        let address = at.parse::<IpAddr>().ok();
+        let is_meant = |node: &&NodeStatus| {
+            let mut own = [node.control, node.data, node.http].into_iter().flatten();
+            node.name.as_str() == at || own.any(|own| Some(own.ip()) == address)
+        };
+        let Some(node) = status.nodes.iter().find(is_meant) else {
+            return Err(ApiError::not_found(format!("no node has the name or address {at}"))
+                .hint("see 'flocker node ls'")
+                .into());
+        };
+        // One without a volume runs anywhere.
+        if deployment.services.iter().any(|it| it.name == service && it.volume.is_some()) {
+            found.push((service, node.name.clone()));
+        }
+    }
+    Ok(found)
+}
+
+/// Moves services to where they are to be.
+async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended> {
+    if places.is_empty() {
+        return Ok(());
+    }
+    let status = unless_interrupted(context.client(READING).status(), MAY_GO_ON).await?;
+    for (service, node) in places {
+        let is_there = |it: &ServiceStatus| it.name == service && it.node.as_ref() == Some(&node);
+        if !status.services.iter().any(is_there) {
+            relocate(
+                context,
+                Move {
+                    service: Spelled::cluster_service(&service),
+                    to: Some(node),
+                    region: None,
+                    dry_run: false,
+                    force: false,
+                },
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::note(&format!("warning: {}", clean(warning)));
+    }
+}
+
+pub(super) fn show_changes(context: &Context, reply: DeployReply) -> Result<(), Ended> {
+    if context.json() {
+        return output::document(reply);
+    }
+    warn(&reply.warnings);
+    if context.quiet() { Ok(()) } else { output::result(&crate::render::changes(&reply)) }
+}
+
+fn show_plan(context: &Context, plan: PlanReply) -> Result<(), Ended> {
+    let changes = plan.changed() > 0;
+    if context.json() {
+        output::document(plan)?;
+    } else {
+        warn(&plan.warnings);
+        if !context.quiet() {
+            output::result(&crate::render::plan(&plan, &context.style()))?;
+        }
+    }
+    if changes { Err(Ended::Code(ErrorCode::Changes.exit_code())) } else { Ok(()) }
+}

@@ -1,0 +1,105 @@
+//! `flocker rollback` and `flocker history`.
+
+use std::time::Duration;
+
+use flocker_api::{ApiError, RollbackRequest};
+use flocker_base::Name;
+use flocker_protocol::machine::Grant;
+use flocker_protocol::messages::Request;
+use flocker_protocol::releases::{self, RolledBack};
+
+use super::scope::Use;
+use super::services::show_changed;
+use super::{
+    Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, require_terminal, transfers,
+    unless_interrupted,
+};
+use crate::args::services::Rollback;
+use crate::output::{self, Ended};
+use crate::render::values::{clean, time};
+
+/// The agent gives up sooner.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended> {
+    require_terminal(args.data && !args.yes && !args.list)?;
+    let Some(service) = &args.service else { return Box::pin(project(context, args)).await };
+    let usage = if args.list { Use::Read } else { Use::Change };
+    let service: Name = context.name_of(service, usage).await?;
+    if args.list {
+        let client = context.client(READING);
+        let list = unless_interrupted(client.revisions(&service), NOTHING_CHANGED).await?;
+        return if context.json() {
+            output::document(list)
+        } else {
+            output::result(&crate::render::revisions(&list))
+        };
+    }
+    if args.data && !args.yes {
+        confirm(
+            context,
+            &format!(
+                "Restore the volumes of {service} to their state before the update? This also \
+                 affects services that share them. Later writes are kept as a branch."
+            ),
+        )?;
+    }
+    let (client, request) =
+        (context.client(TIMEOUT), RollbackRequest { service, to: args.to, data: args.data });
+    let asking = client.rollback(&request, context.steps());
+    show_changed(context, unless_interrupted(asking, MAY_GO_ON).await?)
+}
+
+async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
+    let (project, _) = context.project().await?;
+    context.announce(&project)?;
+    let mut request = releases::Rollback {
+        project,
+        to: args.to,
+        point: args.point.clone(),
+        data: args.data,
+        is_plan: args.data && !args.yes,
+    };
+    if request.is_plan {
+        let plan = send(context, request).await?;
+        warn(&plan);
+        let question = format!(
+            "Stop the project, and return it to release {} with its data of {}? Later writes are \
+             kept as a restore point.",
+            plan.release,
+            plan.taken.map(time).unwrap_or_default()
+        );
+        confirm(context, &question)?;
+        request = plan.request();
+    }
+    let done = send(context, request).await?;
+    if context.json() {
+        return output::document(done);
+    }
+    warn(&done);
+    let lines: String =
+        done.changes.iter().chain([&done.text()]).map(|line| clean(line) + "\n").collect();
+    if context.quiet() { Ok(()) } else { output::result(&lines) }
+}
+
+async fn send(context: &Context, request: releases::Rollback) -> Result<RolledBack, ApiError> {
+    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
+    Box::pin(transfers::run(context, stream, Request::Rollback(request), Grant::default())).await
+}
+
+fn warn(report: &RolledBack) {
+    for warning in &report.warnings {
+        output::note(&format!("warning: {}", clean(warning)));
+    }
+}
+
+pub(crate) async fn history(context: &Context) -> Result<(), Ended> {
+    let (project, _) = context.project().await?;
+    let client = context.client(READING);
+    let history = unless_interrupted(client.history(&project), NOTHING_CHANGED).await?;
+    if context.json() {
+        output::document(history)
+    } else {
+        output::result(&crate::render::history::history(&history, &context.style()))
+    }
+}

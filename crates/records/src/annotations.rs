@@ -1,0 +1,93 @@
+//! The families of annotations that the controllers use: the key of each, its encoding, and what happens if a
+//! value cannot be read. A feature declares its own in the same way. Keys and encodings are stored, and never change.
+
+use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
+use flocker_model::SecretName;
+use flocker_network::Range;
+use flocker_plan::deploy::project::history::History;
+pub use flocker_plan::model::Unreadable;
+use flocker_protocol::backup::Policy;
+use flocker_replicate::Guid;
+
+mod family;
+
+use crate::images::ImageReport;
+use crate::lifecycle::schedule;
+use crate::mirrors;
+pub use family::{Codec, Family};
+
+/// Declares families of annotations, and a function `unreadable` that lists their damaged values.
+#[macro_export]
+macro_rules! annotations {
+    ($($(#[$doc:meta])* $name:ident: $prefix:literal $key:ty => $value:ty, $codec:ident, $effect:expr;)*) => {
+        $($(#[$doc])* pub const $name: $crate::annotations::Family<$key, $value> =
+            $crate::annotations::Family::new($prefix, $crate::annotations::Codec::$codec, $effect);)*
+
+        /// The annotations of these families that cannot be decoded.
+        pub fn unreadable(view: &flocker_gossip::map::MapView) -> Vec<$crate::annotations::Unreadable> {
+            let mut found = Vec::new();
+            $(found.extend($name.unreadable(view));)*
+            found
+        }
+    };
+}
+
+/// The effect of a damaged value that nothing depends on.
+pub const IGNORED: &str = "it is ignored";
+
+annotations! {
+    ARCHITECTURE: "architecture/" StoreId => String, TEXT, IGNORED;
+    IMAGE: "image/" (ServiceId, StoreId) => ImageReport, TEXT, "that node's image does not count";
+    BACKUP_POLICY: "backup/policy/" VolumeId => Policy, JSON, "all backups of the volume are kept";
+    /// A restore creates this volume outside the pool, before any service can ask for that.
+    BACKUP_OUTSIDE_POOL: "backup/outside-pool/" VolumeId => (), JSON, IGNORED;
+    /// Set while a restore creates a volume, or changes it together with other things: `None` at first,
+    /// and the id of the backup once that is in the volume.
+    BACKUP_RESTORE: "backup/restore/" VolumeId => Option<String>, JSON,
+        "the volume starts no service until its restore is repeated";
+    /// The revision whose container was stopped through Docker on that node.
+    DOCKER_STOP: "docker-stop/" (ServiceId, StoreId) => u64, TEXT, "the service starts again";
+    /// Present once `flocker sync` has carried a file from or to this member.
+    EXCHANGED: "exchanged/" (VolumeId, Name) => (), JSON, "deployments still do not send its path";
+    /// Each source has its own key, so that the order of two handovers does not depend on clocks.
+    HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
+        "an interrupted move of the member is not resumed";
+    /// The round of generations in which a node has last set out to replace the volume's member.
+    REPLACEMENT_ROUND: "replacement-round/" (VolumeId, StoreId) => u16, TEXT, IGNORED;
+    /// The id of the node on which a replaced member must start without data.
+    START_EMPTY: "start-empty/" ServiceId => [u8; 16], BYTES, "the member keeps its data, and does not start until it is removed and deployed again";
+    /// The id of the copy that is free of a restriction, by its project and that restriction.
+    ISOLATION_LIFTED: "isolation/lifted/" (String, String) => String, TEXT, "the restriction stays";
+    /// The directory with a container's notable data.
+    LOCAL_DATA: "local-data/" (ServiceId, StoreId) => String, TEXT, IGNORED;
+    /// All places with a container's files, separated by NUL.
+    LOCAL_FILES: "local-files/" (ServiceId, StoreId) => String, TEXT, IGNORED;
+    MIRROR: "mirror/" mirrors::Key => mirrors::Published, JSON, "the volume's master replaces it";
+    /// The cluster's range, if that is not the default.
+    NETWORK_RANGE: "network/range" () => Range, TEXT,
+        "each node keeps its range until 'flocker network range' sets one";
+    /// The number of that node's pending stop, and the sum of [`STARTS`] when it was asked for.
+    PENDING_STOP: "pending-stop/" (ServiceId, StoreId) => (u64, u64), JSON,
+        "a start does not cancel the stop";
+    /// Whether a read replica has accepted writes since its last start.
+    PROMOTED_REPLICA: "promoted-replica/" ServiceId => bool, TEXT, IGNORED;
+    PROJECT: "project/" Name => History, JSON,
+        "the project cannot be deployed, because its volumes could be mistaken";
+    SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,
+        "the job does not run until it is removed and deployed again";
+    /// A sealed value, by the number of the last revision that had it.
+    SECRET: "secret/" (ServiceId, (u32, SecretName)) => Vec<u8>, BYTES, IGNORED;
+    /// How often an operator has set or removed a project's secret.
+    SECRET_GENERATION: "secret-generation/" SecretName => u64, TEXT, IGNORED;
+    /// What the node lacks of the service's shared storage. Empty if it has all.
+    SHARED_STORAGE: "shared-storage/" (ServiceId, StoreId) => String, JSON, IGNORED;
+    SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
+    /// The identity of the Docker daemon that a project was taken over from.
+    TAKEN_OVER: "taken-over/" Name => String, TEXT, "Docker Compose's return is not reported";
+    /// How often that node was asked to start the service.
+    STARTS: "starts/" (ServiceId, StoreId) => u64, TEXT, IGNORED;
+    /// Present while the project's single instances share a node.
+    TOGETHER: "together/" Name => (), JSON, "the project stays together";
+    /// The revision whose check failed at its start, in little-endian order.
+    UNHEALTHY: "unhealthy/" ServiceId => [u8; 8], BYTES, IGNORED;
+}

@@ -1,0 +1,34 @@
+//! What the map says of services and volumes. Every function is pure: it reads a view of the map, and returns an
+//! answer or the edits to make.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `annotations` | typed keys for the values that the released records have no field for |
+//! | `lifecycle`, `updates`, `instance` | whether a service is to run, how far its update has come, and the life of one instance |
+//! | `spec_hash` | what a service is wanted as |
+//! | `ensembles`, `groups`, `generations`, `primaries`, `mirrors` | services that replicate one another or share a volume |
+//! | `view`, `directory`, `isolation` | sites, networks, and which service reaches which |
+
+#![allow(missing_docs, reason = "this crate is internal")]
+
+pub mod annotations;
+pub mod directory;
+pub mod docker_stops;
+pub mod ensembles;
+pub mod generations;
+pub mod groups;
+pub mod images;
+pub mod instance;
+pub mod isolation;
+pub mod lifecycle;
+pub mod local_data;
+pub mod mirrors;
+pub mod nodes;
+pub mod primaries;
+pub mod projects;
+pub mod restores;
+pub mod saved_secrets;
+pub mod shared_storage;
+pub mod spec_hash;
+pub mod updates;
+pub mod view;

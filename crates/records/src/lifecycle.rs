@@ -1,0 +1,274 @@
+//! Whether a service is to run now, or waits for its dependencies, or has exited for good. The decisions
+//! are pure functions of the map; [`Runs`] covers the time between an exit and its record there.
+
+use std::borrow::Cow;
+
+use flocker_base::{Name, ServiceId};
+use flocker_engine::docker::label;
+use flocker_gossip::map::MapView;
+use flocker_gossip::map::typed::NAME;
+use flocker_model::{
+    Condition, ContainerSpec, Dependency, RestartPolicy, ServiceProgress, ServiceSpec,
+};
+use flocker_placement::instances::number_of;
+use flocker_plan::model::Decode as _;
+
+mod database;
+pub mod naming;
+pub mod schedule;
+
+use crate::annotations::UNHEALTHY;
+use crate::instance::limits;
+use crate::spec_hash::{self, add_fields};
+use crate::view::networks_of;
+use crate::{docker_stops, isolation, mirrors};
+
+/// Where a service stands in its lifecycle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// It is to run.
+    Active,
+    /// Its revision has never been started, and this dependency is not met. An older revision keeps running: see [`fallback`].
+    Waiting(Dependency),
+    /// It has exited with this code, and is not restarted. Also with 0 if it runs only in one-off containers.
+    Exited(i32),
+    /// Its only container was stopped through Docker. That one is kept, and no other starts.
+    Stopped,
+}
+
+/// Identifies what a service was deployed as. Stopping and scaling it change nothing; `service restart` of
+/// a job does.
+pub fn revision(service: &ServiceSpec) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    add_fields(
+        &mut hasher,
+        &ServiceSpec { stopped: false, instances: 1, ..service.clone() },
+        &[NAME],
+    );
+    number_of(&hasher.finalize())
+}
+
+/// The policy in force. A service with several instances is always restarted.
+pub fn policy(service: &ServiceSpec) -> RestartPolicy {
+    if service.instances > 1 { RestartPolicy::Always } else { service.options().restart }
+}
+
+/// The record of a service, or an empty one.
+pub fn progress(view: &MapView, service: ServiceId) -> Cow<'_, ServiceProgress> {
+    let known = view.progress(&service).map(|it| Cow::Borrowed(&it.spec));
+    known.unwrap_or_else(|| Cow::Owned(ServiceProgress::new(service)))
+}
+
+pub fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
+    if service.options().is_one_off_only() {
+        return Phase::Exited(0);
+    }
+    if docker_stops::is_single(service) && docker_stops::is_marked(view, service) {
+        return Phase::Stopped;
+    }
+    let depends_on = &service.options().depends_on;
+    if depends_on.is_empty() && view.progress(&service.id).is_none_or(|it| it.spec.exited.is_none())
+    {
+        return Phase::Active;
+    }
+    let (own, revision) = (progress(view, service.id), revision(service));
+    // Turns order the updates of members. If a sick one waited for a sibling, each would wait for the other.
+    // A new member starts before their updates, so it needs only a sibling's previous revision.
+    let is_update = own.fallback.as_ref().is_some_and(|(of, _)| *of == revision);
+    let takes_turns_with = |other: &Dependency| {
+        service.options().ensemble().is_some_and(|name| {
+            named(view, &other.service).iter().any(|sibling| {
+                sibling.options().ensemble().as_ref() == Some(&name)
+                    && (is_update || worked_before_update(view, sibling.id))
+            })
+        })
+    };
+    match own.exited {
+        Some((exited, code)) if exited == revision && policy(service) != RestartPolicy::Always => {
+            Phase::Exited(code)
+        }
+        // Only the first start waits, so no failover does.
+        _ if own.started == Some(revision) => Phase::Active,
+        _ if own
+            .fallback
+            .as_ref()
+            .is_some_and(|(_, before)| self::revision(before) == revision) =>
+        {
+            Phase::Active
+        }
+        _ => depends_on
+            .iter()
+            .filter(|it| !takes_turns_with(it))
+            .find(|it| !is_met(view, it, service.options().setup().optional.contains(&it.service)))
+            .cloned()
+            .map_or(Phase::Active, Phase::Waiting),
+    }
+}
+
+fn worked_before_update(view: &MapView, service: ServiceId) -> bool {
+    let known = progress(view, service);
+    known.healthy.is_some() && known.update.is_some_and(|update| update.reversible)
+}
+
+/// The definition that is to run in place of a service whose update waits, if one is.
+pub fn fallback(view: &MapView, service: &ServiceSpec) -> Option<ServiceSpec> {
+    let (of, before) = view.progress(&service.id)?.spec.fallback.as_ref()?;
+    let waits = *of == revision(service) && matches!(phase(view, service), Phase::Waiting(_));
+    let (name, stopped, instances) = (service.name.clone(), service.stopped, service.instances);
+    waits.then(|| ServiceSpec { name, stopped, instances, ..(**before).clone() })
+}
+
+/// The definition by which a service is to run now.
+pub fn effective(view: &MapView, service: &ServiceSpec) -> ServiceSpec {
+    fallback(view, service).unwrap_or_else(|| service.clone())
+}
+
+/// The record to write before a service is changed, if its update may have to wait.
+pub fn before_update(
+    view: &MapView,
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+) -> Option<ServiceProgress> {
+    let old = effective(view, old);
+    let applies = same_data(&old, new)
+        && !new.options().depends_on.is_empty()
+        && !old.options().job
+        && phase(view, &old) == Phase::Active;
+    applies.then(|| ServiceProgress {
+        fallback: Some((revision(new), Box::new(old))),
+        ..ServiceProgress::new(new.id)
+    })
+}
+
+/// Whether one definition can run on what the other has stored.
+fn same_data(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    a.volume_id() == b.volume_id() && a.options().root_member == b.options().root_member
+}
+
+/// The record that lets an earlier definition run again without waiting for its dependencies.
+pub fn without_waiting(service: &ServiceSpec) -> ServiceProgress {
+    let waits = !service.options().depends_on.is_empty();
+    let fallback = waits.then(|| (revision(service), Box::new(service.clone())));
+    ServiceProgress { fallback, ..ServiceProgress::new(service.id) }
+}
+
+/// The service of this name, or the members of the set of this name.
+pub fn named<'a>(view: &'a MapView, name: &Name) -> Vec<&'a ServiceSpec> {
+    let member = |number: u16| view.service_named(&Name::new(format!("{name}-{number}")).ok()?);
+    match view.service_named(name) {
+        Some(service) => vec![&service.spec],
+        None => {
+            let all = (1..u16::MAX).map_while(member).map(|it| &it.spec);
+            all.filter(|it| it.member.as_ref().is_some_and(|member| member.set == *name)).collect()
+        }
+    }
+}
+
+/// Whether the service's current revision used up its health check's retries before it was healthy.
+pub fn is_unhealthy(view: &MapView, service: &ServiceSpec) -> bool {
+    UNHEALTHY.readable(view, &service.id) == Some(revision(service).to_le_bytes())
+}
+
+/// An optional dependency is waited for only until it has failed.
+fn is_met(view: &MapView, dependency: &Dependency, is_optional: bool) -> bool {
+    let reached = |service: &&ServiceSpec| {
+        let (known, revision) = (progress(view, service.id), revision(service));
+        let has_failed = || {
+            service.stopped
+                || known.exited.is_some_and(|(exited, _)| exited == revision)
+                || (dependency.condition == Condition::Healthy && is_unhealthy(view, service))
+        };
+        let has_succeeded = known.exited == Some((revision, 0))
+            || match dependency.condition {
+                Condition::Started => known.started == Some(revision),
+                Condition::Healthy => known.healthy == Some(revision),
+                Condition::Completed => false,
+            };
+        if has_succeeded {
+            mirrors::is_published(view, service, revision, dependency.condition)
+        } else {
+            is_optional && has_failed()
+        }
+    };
+    let services = named(view, &dependency.service);
+    (is_optional || !services.is_empty()) && services.iter().all(reached)
+}
+
+/// Whether its main port may be mere documentation: it is the image's, or the service has no `x-flocker`.
+pub fn may_be_worker(service: &ServiceSpec) -> bool {
+    service.health_path.is_none()
+        && service.engine.container().is_some_and(|container| {
+            container.port.is_none_or(|port| port != 0 && container.options.setup().plain)
+        })
+}
+
+/// Whether the service is known to open its main port. An update to another command or port may not.
+pub fn listens(view: &MapView, service: &ServiceSpec) -> Option<bool> {
+    let known = &view.progress(&service.id)?.spec;
+    let program = |service: &ServiceSpec| {
+        let container = service.engine.container()?;
+        Some((container.port, container.entrypoint.clone(), service.command.clone()))
+    };
+    let is_updating =
+        known.update.map(|update| update.id) != known.outcome.as_ref().map(|end| end.update);
+    let previous = known.history.iter().flatten().next_back().filter(|_| is_updating);
+    known
+        .listens
+        .filter(|_| previous.is_none_or(|previous| program(&previous.spec) == program(service)))
+}
+
+/// The time limits for an instance of this service.
+pub fn limits_of(service: &ServiceSpec, has_volume: bool) -> limits::Limits {
+    let is_database = service.engine.container().is_some_and(|container| {
+        database::opens_default_port(container, &service.command, &service.environment)
+    });
+    if has_volume && is_database { limits::DATABASE } else { limits::of(has_volume) }
+}
+
+/// The seconds after which a start stops waiting for the main port. `None` if the port is required: a
+/// route leads to it, it is the only published one, or it has been open before.
+pub fn listen_within(view: &MapView, service: &ServiceSpec) -> Option<u32> {
+    let listens = listens(view, service);
+    let port = service.engine.container()?.port;
+    let is_only_published = || {
+        let networks = networks_of(view);
+        let own = networks.published().filter(|(_, of, _)| of.id == service.id);
+        let mut targets = own.flat_map(|(.., published)| published.targets()).peekable();
+        targets.peek().is_some() && targets.all(|target| Some(target) == port)
+    };
+    let is_required = listens == Some(true)
+        || !may_be_worker(service)
+        || view.routes().any(|route| route.spec.service == service.id)
+        || is_only_published();
+    let first = limits_of(service, service.volume.is_some()).listen_seconds;
+    (!is_required).then_some(if listens.is_some() { 0 } else { first })
+}
+
+/// Containers with the same key are one container to Docker Compose: a restart does not change it.
+pub fn layer_key(view: &MapView, service: &ServiceSpec) -> String {
+    // Any other restart begins beside the old container, whose files must not come back later.
+    let is_in_place = service.volume.is_some() || service.options().setup().plain;
+    let restarts = if is_in_place { 0 } else { service.restarts };
+    let definition = revision(&ServiceSpec { restarts, ..service.clone() });
+    format!("{definition:016x}{:016x}", spec_hash::revision(view, service))
+}
+
+/// A service's container as it is started now, or why it must not be.
+pub fn container(view: &MapView, service: &ServiceSpec) -> Result<Option<ContainerSpec>, String> {
+    let networks = networks_of(view);
+    let Some(mut container) = networks.container(service) else { return Ok(None) };
+    if let Some((project, endpoints)) = networks.membership(service.id) {
+        naming::apply(&mut container.options, service, (project, &endpoints.name));
+        if !crate::projects::has_compose_names(view, project) {
+            container.options.set_label(label::WANTED_NAME, None);
+        }
+    }
+    (container.image, container.pin) = (container.pinned_image(), None);
+    let owner = container.options.network_of.as_ref().and_then(|it| view.service_named(it));
+    container.options.network_of_id = owner.map(|it| it.spec.id);
+    container.options.listen_within = listen_within(view, service);
+    container.options.set_label(label::LAYER, Some(layer_key(view, service)));
+    container.options.mounts.extend(mirrors::mounts(view, service)?);
+    isolation::confine(view, &mut container)?;
+    Ok(Some(container))
+}

@@ -1,0 +1,70 @@
+//! Fits the routes of a rollback or a restore to the present. Pure. Only a deployment lifts a restriction.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker_manifest::route::rules::{Address, Rules, needs_rule, url, with_rule};
+use flocker_plan::model;
+
+use crate::definitions::{Definitions, Route};
+
+impl Definitions {
+    /// Keeps the present routes, rules and passwords of the services on restricted hosts, and drops the routes that
+    /// do not fit their service's rules. Returns warnings.
+    pub fn keep_access_rules(&mut self, present: &Self) -> Vec<String> {
+        let rules = Vec::from_iter(present.specs().map(|spec| Rules::of(spec.options())));
+        let hosts = BTreeSet::from_iter(rules.iter().flat_map(Rules::restricted).map(|at| at.host));
+        let is_restricted =
+            |route: &Route| Address::of(&route.spec.key).is_some_and(|at| hosts.contains(at.host));
+        let routes = present.active_routes().filter(|route| is_restricted(route));
+        let kept = BTreeSet::from_iter(routes.map(|route| &route.service));
+        let mut warnings = Vec::new();
+        for old in present.specs().filter(|old| kept.contains(&old.name)) {
+            let Some(new) = self.services.get_mut(&old.name) else { continue };
+            let mut differs = Rules::of(new.spec.options()) != Rules::of(old.options());
+            model::inherit_route_rules(&mut new.spec, old);
+            for name in Rules::secrets(old.options()) {
+                let Some(secret) = present.secrets.get(&name) else { continue };
+                differs |=
+                    self.secrets.insert(name, secret.clone()).is_some_and(|was| was != *secret);
+            }
+            if differs {
+                warnings.push(format!(
+                    "service {} keeps its present routes, access rules and passwords; deploy to change them",
+                    old.name
+                ));
+            }
+        }
+        let is_kept = |route: &Route| {
+            is_restricted(route)
+                || (kept.contains(&route.service) && Address::of(&route.spec.key).is_some())
+        };
+        let earlier = BTreeSet::from_iter(self.active_routes().map(|route| url(&route.spec.key)));
+        self.routes.retain(|_, route| !is_kept(route));
+        for (key, route) in present.routes.iter().filter(|(_, route)| is_kept(route)) {
+            if self.services.contains_key(&route.service) {
+                self.routes.insert(key.clone(), route.clone());
+            }
+        }
+        self.drop_unfit_routes();
+        let left = BTreeSet::from_iter(self.active_routes().map(|route| url(&route.spec.key)));
+        warnings.extend(earlier.difference(&left).map(|route| {
+            format!("the route {route} is left out, because the rules in force do not cover it")
+        }));
+        warnings
+    }
+
+    /// Drops the routes that their service's rules exclude, and those whose address has a route with a rule.
+    pub fn drop_unfit_routes(&mut self) {
+        let services = self.services.iter();
+        let rules =
+            BTreeMap::from_iter(services.map(|(name, own)| (name, Rules::of(own.spec.options()))));
+        self.routes.retain(|_, route| {
+            rules.get(&route.service).is_none_or(|rules| rules.fits(&route.spec.key))
+        });
+        let keys = self.active_routes().map(|route| route.spec.key.clone());
+        let ruled = BTreeSet::from_iter(keys.filter(needs_rule));
+        self.routes.retain(|_, Route { spec, .. }| {
+            needs_rule(&spec.key) || !ruled.contains(&with_rule(&spec.key))
+        });
+    }
+}

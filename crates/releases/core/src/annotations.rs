@@ -1,0 +1,23 @@
+//! The annotations in which the map stores releases and restore points. Keys and encodings never change.
+
+use std::collections::BTreeSet;
+
+use flocker_base::{Name, StoreId};
+use flocker_records::annotations::IGNORED;
+
+use crate::Release;
+use crate::passes::Pass;
+use crate::restore_points::RestorePoint;
+
+flocker_records::annotations! {
+    /// By project, and by author and slot. `None` is a free slot.
+    RESTORE_POINT: "restore-point/" (Name, String) => Option<RestorePoint>, JSON,
+        "the restore point is not listed, and keeps no snapshots";
+    /// By project, author and slot.
+    RELEASE: "release/" (Name, (StoreId, u32)) => Release, JSON, "that release does not count";
+    /// The same, and the number of the part.
+    RELEASE_PART: "release-part/" (Name, (StoreId, (u32, u32))) => Vec<u8>, BYTES, IGNORED;
+    RELEASE_PASS: "release-pass/" (Name, StoreId) => Pass, JSON, "the release may be applied again";
+    /// The services of a project that a rollback or restore has stopped, and has yet to start.
+    RELEASE_HELD: "release-held/" Name => BTreeSet<Name>, JSON, "its services stay stopped";
+}

@@ -1,0 +1,228 @@
+//! Deploys and removes services. A project changes through a [`release`], which [`converge`] applies; this
+//! file writes the services that belong to no project.
+
+use std::sync::Arc;
+
+use flocker_agent::context::Context;
+use flocker_agent::context::operation::Operation;
+use flocker_agent::secrets;
+use flocker_agent::state::operation_records::{Kind, Subject};
+use flocker_agent::volume::pending_edits::{self, Outcome, waits};
+use flocker_api::{ApiError, DeployReply, ErrorCode, Removed};
+use flocker_base::{Name, ServiceId};
+use flocker_gossip::map::{Amendment, Edit, MapView};
+use flocker_gossip::model::{RouteKey, ServiceSpec};
+use flocker_manifest::Deployment;
+use flocker_plan::deploy::{self, Existing};
+use flocker_records::saved_secrets;
+use flocker_routes::route_rules;
+
+pub mod bundles;
+pub mod converge;
+pub(crate) mod fetches;
+pub mod history;
+pub mod image_pins;
+pub mod late_members;
+pub mod node_checks;
+mod project_changes;
+pub(crate) mod project_clones;
+pub(crate) mod project_files;
+pub mod project_images;
+pub mod project_release;
+pub mod project_removal;
+pub mod project_rollback;
+pub mod projects;
+pub mod registry_logins;
+pub(crate) mod release;
+pub mod replacement;
+pub mod rules;
+pub mod run_definition;
+pub mod secret_updates;
+pub mod waiting;
+
+use crate::context::ReleaseContext;
+use crate::{reruns, revisions, services};
+use rules::{RuleChange, Rules};
+
+/// Continues a deployment, removal or rollback of a project whose agent has died.
+pub async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
+    let Subject::Project(project) = op.subject() else { return Ok(()) };
+    converge::run(cx, &project, false).await?;
+    match op.kind() {
+        Kind::Rollback => Box::pin(project_rollback::resume(cx, op)).await,
+        Kind::Down => Box::pin(project_removal::resume(cx, op)).await,
+        _ => Ok(()),
+    }
+}
+
+/// Plans a deployment without a project, and writes it.
+async fn apply(
+    cx: &Arc<ReleaseContext>,
+    deployment: &Deployment,
+) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
+    let rules = &Rules::new();
+    let (plan, _) = services::plan_records(cx, deployment, rules, None)?;
+    let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
+    revisions::prepare(cx, deployment)?;
+    // Secrets come before those who read them.
+    secret_updates::of_deployment(cx, secrets, deployment, &plan.services).await.write(cx)?;
+    changes.extend(plan.changes);
+    let ruled = rules::rule_changes(cx, (deployment, rules), &plan.services);
+    rules::store(cx, &ruled)?;
+    for shortfall in &plan.shortfalls {
+        tracing::warn!("{shortfall}");
+    }
+    // Volumes first: a service whose volume is not known would have nowhere to run.
+    let mut here = Vec::new();
+    let view = cx.map_view();
+    let mut warnings = plan.shortfalls;
+    for volume in plan.volumes {
+        match view.volume(&volume.id) {
+            Some(seen) => {
+                let amendment = Amendment::to(seen, &volume);
+                let outcome = pending_edits::amend(cx, volume.id, amendment).await?;
+                warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
+            }
+            None => here.push(Edit::PutVolume(volume)),
+        }
+    }
+    let changes_volume = |new: &ServiceSpec| {
+        view.service(&new.id).is_some_and(|old| old.spec.volume_id() != new.volume_id())
+    };
+    if !here.is_empty() && plan.services.iter().any(changes_volume) {
+        cx.map.edit(std::mem::take(&mut here)).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    plan.services.iter().for_each(|it| reruns::keep_running(cx, &view, it));
+    for service in plan.services {
+        match view.service(&service.id) {
+            Some(seen) => {
+                let amendment = Amendment::to(seen, &service);
+                let outcome = pending_edits::amend_service(cx, &seen.spec, amendment).await?;
+                if outcome == Outcome::Made {
+                    let is_so = |map: &MapView| {
+                        map.service(&service.id).is_none_or(|it| it.spec == service)
+                    };
+                    cx.until_map(is_so).await;
+                }
+                warnings.extend(waits(outcome, &format!("service {}", service.name)));
+            }
+            None => here.push(Edit::PutService(service)),
+        }
+    }
+    let replaced = view.routes().filter(|route| route_rules::is_removed(&changes, &route.spec));
+    here.extend(replaced.map(|route| Edit::DeleteRoute(route.key.clone())));
+    here.extend(plan.routes.into_iter().map(Edit::PutRoute));
+    if !here.is_empty() {
+        cx.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    for member in plan.surplus {
+        warnings.push(shrink(cx, &member).await?);
+    }
+    cx.wake.for_all();
+    Ok((DeployReply { changes, warnings }, ruled))
+}
+
+/// Removes a service that no other links to.
+pub async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (cx.map_view(), spec.name.clone());
+    if let Some(user) = view.services().map(|s| &s.spec).find(|user| links_to(user, spec)) {
+        let text = format!("{} links to {service}", user.name);
+        return Err(ApiError::new(ErrorCode::Busy, text)
+            .hint(format!("remove {0} first, or deploy {0} without the link", user.name)));
+    }
+    forget(cx, spec).await
+}
+
+/// Forgets a service with its routes. Its volume stays.
+pub async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
+    let (view, service) = (cx.map_view(), spec.name.clone());
+    let keys: Vec<RouteKey> =
+        view.routes().filter(|r| r.spec.service == spec.id).map(|r| r.spec.key.clone()).collect();
+    let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());
+    let outcome = pending_edits::amend_service(cx, spec, Amendment::deletion(&seen)).await?;
+    if let Outcome::Waits { number, why } = outcome {
+        let text = format!(
+            "service {service} will be removed once its volume's master applies the change: {why}"
+        );
+        return Err(ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+            "the removal is pending as edit {number}: flocker pending ls, flocker pending drop \
+             {number}"
+        )));
+    }
+    forget_traces(cx, spec.id).await?;
+    let routes = keys.iter().map(RouteKey::to_string).collect();
+    let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
+    Ok(Removed { service, routes, volume_kept: volume })
+}
+
+/// Removes the routes, progress and saved secrets of a service that has been deleted.
+async fn forget_traces(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
+    // Whoever deploys it again here must not find it unchanged.
+    cx.until_map(|map| map.service(&service).is_none()).await;
+    let view = cx.map_view();
+    let routes = view.routes().filter(|route| route.service == service);
+    let mut edits: Vec<_> = routes.map(|route| Edit::DeleteRoute(route.key.clone())).collect();
+    edits.extend(view.progress(&service).map(|_| Edit::DeleteProgress(service)));
+    let saved: Vec<_> = saved_secrets::of(&view, service).map(|saved| saved.removal()).collect();
+    if !edits.is_empty() || !saved.is_empty() {
+        cx.map.edit_annotated(&edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
+    }
+    cx.wake.for_all();
+    Ok(())
+}
+
+/// Whether a service would miss this one. Members of one set come and go together.
+fn links_to(user: &ServiceSpec, service: &ServiceSpec) -> bool {
+    let set = |it: &ServiceSpec| it.member.as_ref().map(|member| member.set.clone());
+    let together = user.id == service.id || (set(user).is_some() && set(user) == set(service));
+    let links = user.engine.container().into_iter().flat_map(|container| container.links.values());
+    !together && links.into_iter().any(|link| link.service == service.id)
+}
+
+/// Removes a member that its set no longer has, and says what became of its volume.
+pub(crate) async fn shrink(cx: &Context, member: &ServiceSpec) -> Result<String, ApiError> {
+    match remove(cx, member).await {
+        Ok(removed) => Ok(shrunk(&removed.service, removed.volume_kept.as_ref())),
+        Err(error) if error.code == ErrorCode::TimedOut => {
+            Ok(format!("{}; {}", error.message, error.hint))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn shrunk(member: &Name, volume: Option<&Name>) -> String {
+    match volume {
+        Some(volume) => format!(
+            "{member} leaves its set; its volume {volume} is kept and is reused if the set grows. \
+             To delete it: flocker volume rm {volume}"
+        ),
+        None => format!("{member} was removed"),
+    }
+}
+
+pub fn existing(cx: &Context) -> Existing {
+    let view = cx.map_view();
+    Existing {
+        volumes: view
+            .volumes()
+            .filter(|v| v.spec.policy.trash.is_none())
+            .map(|v| (v.spec.name.clone(), v.spec.clone()))
+            .collect(),
+        services: view.services().map(|s| (s.spec.name.clone(), s.spec.clone())).collect(),
+        routes: view.routes().map(|r| (r.spec.key.clone(), r.spec.clone())).collect(),
+    }
+}
+
+/// Deploys services and volumes that belong to no project.
+pub async fn deploy(
+    cx: &Arc<ReleaseContext>,
+    mut deployment: Deployment,
+) -> Result<DeployReply, ApiError> {
+    let mut warnings = deploy::check_volumes_stay(&deployment, &existing(cx))?;
+    Box::pin(cx.fetches.check(cx, &deployment)).await?;
+    warnings.extend(image_pins::pin(cx, &mut deployment, false).await);
+    let (mut reply, ruled) = apply(cx, &deployment).await?;
+    rules::report(&ruled, &mut reply);
+    reply.warnings.extend(warnings);
+    Ok(reply)
+}

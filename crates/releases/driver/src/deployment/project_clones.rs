@@ -1,0 +1,117 @@
+//! Creates the volumes of a project that is a clone of another.
+
+use std::fmt;
+use std::sync::Arc;
+
+use flocker_agent::catalog::browse::find;
+use flocker_agent::catalog::selector::{format_time, id};
+use flocker_agent::context::Context;
+use flocker_agent::context::lookup::find_volume;
+use flocker_api::{ApiError, ProjectRequest};
+use flocker_base::{Name, WallTime};
+use flocker_manifest::PolicyDraft;
+use flocker_plan::deploy::project::cloning::Cloning;
+use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
+use flocker_snapshots::context::SnapshotContext;
+use flocker_snapshots::volumes;
+use tokio::sync::mpsc;
+
+use crate::context::ReleaseContext;
+use crate::restore_point;
+
+/// A volume to create, and the snapshot that it starts from.
+pub(crate) struct VolumeClone {
+    pub(super) name: Name,
+    original: Name,
+    snapshot: Option<String>,
+    /// `None` if the snapshot has yet to be taken.
+    taken_at: Option<WallTime>,
+    /// Why it is not from the same instant as the others.
+    fault: Option<String>,
+}
+
+impl fmt::Display for VolumeClone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, original, taken_at, fault, .. } = self;
+        let time = taken_at.map_or_else(|| "now".to_owned(), format_time);
+        write!(f, "volume {name} is a clone of {original} as of {time}")?;
+        fault.iter().try_for_each(|why| write!(f, ", not of the project's common instant: {why}"))
+    }
+}
+
+/// Finds all snapshots before any is cloned, so that a wrong time changes nothing. It takes none.
+pub(super) async fn snapshots(
+    cx: &Arc<Context>,
+    request: &ProjectRequest,
+    cloning: &Cloning,
+) -> Result<Vec<VolumeClone>, ApiError> {
+    let Some(source) = &request.clone_from else { return Ok(Vec::new()) };
+    let at = source.at.as_deref();
+    let point = at.and_then(|name| restore_points::find(&cx.map_view(), &source.project, name));
+    // A volume that the point lacks, such as an external one, goes by the point's time.
+    let time = point.as_ref().map(|point| format_time(point.taken));
+    select(cx, cloning, point.as_ref(), time.as_deref().or(at)).await
+}
+
+/// The same, but a deployment that names no time takes a restore point of its source.
+pub(super) async fn current(
+    cx: &Arc<ReleaseContext>,
+    request: &ProjectRequest,
+    cloning: &Cloning,
+    by: &str,
+) -> Result<Vec<VolumeClone>, ApiError> {
+    let Some(source) =
+        request.clone_from.as_ref().filter(|source| source.at.is_none() && !request.plan)
+    else {
+        return snapshots(cx, request, cloning).await;
+    };
+    let mut volumes = Vec::new();
+    for original in cloning.volumes.values() {
+        volumes.push(find_volume(cx, original)?.spec.id);
+    }
+    let point = restore_point::take(cx, &source.project, &volumes, Cause::Clone, by).await?;
+    select(cx, cloning, Some(&point), Some("newest")).await
+}
+
+/// Each volume's snapshot in the point, or else at that time.
+async fn select(
+    cx: &Arc<Context>,
+    cloning: &Cloning,
+    point: Option<&RestorePoint>,
+    at: Option<&str>,
+) -> Result<Vec<VolumeClone>, ApiError> {
+    let mut clones = Vec::new();
+    for (name, original) in cloning.volumes.clone() {
+        let mut clone = VolumeClone { name, original, snapshot: None, taken_at: None, fault: None };
+        if let Some(at) = at {
+            let volume = find_volume(cx, &clone.original)?.spec.id;
+            let saved = point.and_then(|point| point.volume(volume));
+            let selector =
+                saved.and_then(|saved| saved.snapshot.as_ref()).map_or_else(|| at.to_owned(), id);
+            let info = Box::pin(find(cx, &clone.original, &selector)).await?.snapshot.info;
+            clone.snapshot = Some(id(&info.guid));
+            clone.taken_at = Some(
+                saved.filter(|saved| saved.is_fresh).map_or(info.taken_at, |saved| saved.taken),
+            );
+            clone.fault = match saved {
+                Some(saved) => saved.fault.clone(),
+                None => point.map(|_| "it is not in the restore point".to_owned()),
+            };
+        }
+        clones.push(clone);
+    }
+    Ok(clones)
+}
+
+pub(super) async fn create(
+    cx: &Arc<SnapshotContext>,
+    clones: Vec<VolumeClone>,
+) -> Result<(), ApiError> {
+    let (progress, _) = mpsc::channel(1);
+    for VolumeClone { name, original, snapshot, .. } in clones {
+        let policy = PolicyDraft::default();
+        let clone = volumes::clone(cx, &original, snapshot, vec![name], policy, &progress);
+        Box::pin(clone).await?;
+    }
+    Ok(())
+}

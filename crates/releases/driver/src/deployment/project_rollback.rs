@@ -1,0 +1,197 @@
+//! Takes a whole project back to an earlier release, with or without its data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::capabilities;
+use flocker_agent::context::operation::{self, Operation};
+use flocker_agent::service::bundles;
+use flocker_agent::state::operation_records::{Kind, Subject};
+use flocker_api::{ApiError, ErrorCode, Progress};
+use flocker_manifest::route::rules::Rules;
+use flocker_protocol::releases::{Rollback, RolledBack};
+use flocker_protocol::with_hint;
+use flocker_releases_core::ReleaseId;
+use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
+use flocker_snapshots::context::SnapshotContext;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+mod plan;
+
+use super::release::{after_change, record_present};
+use super::waiting::{Awaited, startable};
+use super::{converge, image_pins, late_members, replacement};
+use crate::context::ReleaseContext;
+use crate::restore_point::{self, requests as points};
+use plan::Plan;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(600);
+const STOP: &str = "stop";
+const RESTORE_POINT: &str = "restore point";
+const DATA: &str = "data";
+const RELEASE: &str = "release";
+
+/// What another agent needs to continue.
+#[derive(Serialize, Deserialize)]
+struct Parameters {
+    /// With an explicit target.
+    request: Rollback,
+    /// The release that is replaced.
+    from: Option<ReleaseId>,
+}
+
+/// Rolls a project back, and waits until it runs.
+pub async fn run(
+    cx: &Arc<ReleaseContext>,
+    request: Rollback,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<RolledBack, ApiError> {
+    let project = &request.project;
+    catch_up(cx).await;
+    if request.data {
+        replacement::check_names(&cx.map_view(), project)?;
+    }
+    let mut report = Box::pin(Plan::new(&cx.map_view(), &request)?.check(cx)).await?;
+    if request.is_plan {
+        return Ok(report);
+    }
+    let request = report.request();
+    let subject = Subject::Project(project.clone());
+    let op = operation::begin(cx, subject, Kind::Rollback, request.command()).await?;
+    converge::before_release(cx, project).await;
+    // Another operation may have come first.
+    Plan::new(&cx.map_view(), &request)?;
+    record_present(cx, project)?;
+    let from = flocker_releases_core::requested(&cx.map_view(), project);
+    op.set_parameters(&Parameters { request: request.clone(), from })?;
+    op.step(if request.data { STOP } else { RELEASE }).await?;
+
+    let result = Box::pin(advance(cx, &op, &request, &mut report, progress)).await;
+    let awaited = Awaited::project(cx, project);
+    let result = result.map_err(|error| {
+        with_hint(after_change(error), &format!("to continue: {}", request.command()))
+    });
+    op.end_or_stand(result).await?;
+    let ready = async {
+        let left = awaited.until_applied(cx, READY_TIMEOUT, progress).await?;
+        let services = startable(&cx.map_view(), project);
+        awaited.until_ready(cx, &services, left, progress).await
+    };
+    Box::pin(ready).await.map_err(|error| with_hint(after_change(error), &report.text()))?;
+    Ok(report)
+}
+
+pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
+    let Parameters { request, from } = op.parameters()?;
+    let view = cx.map_view();
+    if flocker_releases_core::requested(&view, &request.project) == from {
+        let mut report = Plan::new(&view, &request)?.report();
+        Box::pin(advance(cx, op, &request, &mut report, &mpsc::channel(1).0)).await
+    } else if op.current_step() == RELEASE {
+        if request.data {
+            late_members::start(cx, op, &[&request.project]).await?;
+        }
+        Ok(())
+    } else {
+        Err(ApiError::new(ErrorCode::Busy, "the project got another release during its rollback"))
+    }
+}
+
+/// Runs the operation's current step, and those after it.
+async fn advance(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    request: &Rollback,
+    report: &mut RolledBack,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let project = &request.project;
+    let point = Plan::new(&cx.map_view(), request)?.point;
+    if let Some(point) = &point {
+        // After an interruption, someone may have started a service.
+        replacement::stop(cx, project, progress).await?;
+        Box::pin(replace_data(cx, op, point, report)).await?;
+    }
+    let names = operation::lock_names(cx).await?;
+    let view = cx.map_view();
+    let draft = *Plan::new(&view, request)?.draft;
+    let names = (draft.wanted.project != draft.present.project).then_some(names);
+    report.warnings.extend(match point {
+        Some(point) => {
+            let late = points::late_services(&view, &point);
+            Box::pin(replacement::commit(cx, op, draft, &late)).await?
+        }
+        None => Box::pin(draft.commit(cx, op)).await?.into_warnings(),
+    });
+    drop(names);
+    if request.data {
+        report.warnings.extend(late_members::start(cx, op, &[project]).await?);
+    }
+    Ok(())
+}
+
+async fn replace_data(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    point: &RestorePoint,
+    report: &mut RolledBack,
+) -> Result<(), ApiError> {
+    let project = &report.project;
+    if op.current_step() == STOP {
+        op.step(RESTORE_POINT).await?;
+    }
+    if op.current_step() == RESTORE_POINT {
+        let volumes = restore_points::volumes_of(&cx.map_view(), project);
+        let kept = restore_point::take(cx, project, &volumes, Cause::Rollback, &op.by()).await?;
+        report
+            .warnings
+            .extend(kept.reason().map(|why| format!("restore point {}: {why}", kept.name)));
+        report.kept = Some(kept.name);
+        op.step(DATA).await?;
+    }
+    if op.current_step() == DATA {
+        report.changes.extend(points::set_back(cx, project, point, &mut report.warnings).await?);
+        op.step(RELEASE).await?;
+    }
+    Ok(())
+}
+
+impl Plan {
+    /// Refuses a rollback whose images, files or data are gone.
+    async fn check(self, cx: &Arc<SnapshotContext>) -> Result<RolledBack, ApiError> {
+        let mut report = self.report();
+        for new in self.draft.wanted.specs() {
+            let old = self.draft.present.services.get(&new.name).map(|old| &old.spec);
+            if old.is_some_and(|old| old.volume_id() != new.volume_id()) {
+                capabilities::require(cx, capabilities::Capability::VolumeChanges)?;
+            }
+            let Some(container) = new.engine.container() else { continue };
+            if old.is_some_and(|old| old.engine == new.engine) {
+                continue;
+            }
+            if new.options().label(Rules::LABEL).is_some() {
+                capabilities::require(cx, capabilities::Capability::RouteRules)?;
+            }
+            let gone = |what: &str| {
+                ApiError::not_found(format!("no live node has the {what} of service {}", new.name))
+                    .hint("nothing was changed; deploy that version from its files")
+            };
+            if !image_pins::is_available(cx, container).await {
+                return Err(gone("earlier image"));
+            }
+            for mount in &container.options.mounts {
+                if let Some(id) = mount.bundle()
+                    && bundles::have(cx, id).await.is_err()
+                {
+                    return Err(gone("earlier files"));
+                }
+            }
+        }
+        if let Some(point) = &self.point {
+            report.warnings.extend(points::check(cx, &report.project, point).await?);
+        }
+        Ok(report)
+    }
+}

@@ -1,0 +1,323 @@
+//! Commits a project's definitions as a release. Whatever can refuse does so before the one write that
+//! stores it; [`converge`] then applies it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_agent::context::Context;
+use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::error::of_map;
+use flocker_agent::context::operation::Operation;
+use flocker_agent::state::operation_records::Kind;
+use flocker_api::{ApiError, ErrorCode};
+use flocker_base::{Name, VolumeId};
+use flocker_gossip::map::{Annotation, Edit, MapView};
+use flocker_gossip::model::{ServiceProgress, ServiceSpec, UpdateOutcome};
+use flocker_records::annotations::BACKUP_POLICY;
+use flocker_records::updates;
+use flocker_releases_core::annotations::RELEASE_HELD;
+use flocker_releases_core::definitions::{Definitions, fingerprint};
+use flocker_releases_core::target::{Target, present};
+use flocker_releases_core::{
+    Body, Cause, Release, Undo, held, origins, passes, restore_points, summary,
+};
+
+use super::{converge, projects};
+use crate::context::ReleaseContext;
+use crate::restore_point;
+
+/// A release that follows a failed one within this time of the first attempt is its retry.
+const RETRY_WINDOW: Duration = Duration::from_secs(24 * 3600);
+
+/// A release before its commit.
+pub(super) struct Draft {
+    cause: Cause,
+    pub(super) present: Definitions,
+    pub(super) wanted: Definitions,
+    /// The services that it redefines, which dismisses their failed updates.
+    pub(super) redefined: BTreeSet<Name>,
+    /// As [`Body::has_new_data`].
+    pub(super) has_new_data: bool,
+    /// The services that stay stopped until the caller starts them.
+    pub(super) held: BTreeSet<Name>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Committed {
+    pub(super) warnings: Vec<String>,
+    /// Why it is not fully applied yet. The agents finish it.
+    pub(super) delay: Option<String>,
+}
+
+impl Committed {
+    pub(super) fn into_warnings(self) -> Vec<String> {
+        self.warnings.into_iter().chain(self.delay).collect()
+    }
+}
+
+impl Draft {
+    /// A draft that changes nothing yet.
+    pub(super) fn new(view: &MapView, project: &Name, cause: Cause) -> Self {
+        let present = present(view, project);
+        Self {
+            cause,
+            wanted: present.clone(),
+            present,
+            redefined: BTreeSet::new(),
+            has_new_data: false,
+            held: BTreeSet::new(),
+        }
+    }
+
+    /// An error means that no definition has changed.
+    pub(super) async fn commit(
+        mut self,
+        cx: &Arc<ReleaseContext>,
+        op: &Operation,
+    ) -> Result<Committed, ApiError> {
+        let project = self.wanted.project.name.clone();
+        let view = cx.map_view();
+        self.wanted.complete(&view);
+        if !self.has_new_data {
+            self.held = held(&view, &project);
+            self.held
+                .retain(|name| self.wanted.services.get(name).is_some_and(|own| own.spec.stopped));
+        }
+        let mut committed = Committed::default();
+        if op.kind() == Kind::Edit && self.changes_only_on_demand() {
+            Box::pin(self.apply_unrecorded(cx, op)).await?;
+        } else if self.is_change(&view) {
+            let body = self.body(&view).encode()?;
+            committed.warnings.extend(self.superseded(&view).iter().map(|(key, service)| {
+                format!("service {} is removed: it was the project's service {key}", service.name)
+            }));
+            if matches!(op.kind(), Kind::Deploy | Kind::Down) {
+                op.step("release").await?;
+            }
+            record_present(cx, &project)?;
+            let point = Box::pin(self.take_point(cx, op, &mut committed.warnings)).await;
+            self.write(cx, op, &body, point)?;
+            catch_up(cx).await;
+            if let Err(error) = converge::run(cx, &project, true).await {
+                committed.warnings.push(error.message);
+            }
+        } else if let Some(listed) = view.project(&project) {
+            projects::write(cx, listed, self.wanted.history.as_ref()).await?;
+        }
+        committed.delay = converge::delay(&cx.map_view(), &project);
+        Ok(committed)
+    }
+
+    /// Whether it only defines services for `flocker run`, with new volumes and secrets for them.
+    fn changes_only_on_demand(&self) -> bool {
+        let Self { present, wanted, .. } = self;
+        present.regular_specs().eq(wanted.regular_specs())
+            && present.volumes.iter().all(|(name, old)| wanted.volumes.get(name) == Some(old))
+            && present.secrets.iter().all(|(name, old)| wanted.secrets.get(name) == Some(old))
+    }
+
+    /// A release would pause the project, fail a `deploy --wait`, and become what a rollback undoes.
+    async fn apply_unrecorded(&self, cx: &Arc<Context>, op: &Operation) -> Result<(), ApiError> {
+        let mut body = Body::new(self.wanted.clone());
+        body.definitions.services.retain(|name, _| self.redefined.contains(name));
+        body.encode()?;
+        let project = &self.wanted.project.name;
+        let release =
+            Release::next(&cx.map_view(), project, cx.me, self.cause, op.by(), cx.clock.wall());
+        converge::once(cx, &Target { release, body, strays: Vec::new() }).await
+    }
+
+    fn is_change(&self, view: &MapView) -> bool {
+        let project = &self.wanted.project.name;
+        let comparable = |definitions: &Definitions| {
+            let mut all = Definitions { history: None, ..definitions.clone() };
+            all.routes.values_mut().for_each(|route| route.is_from_file = false);
+            all
+        };
+        comparable(&self.present) != comparable(&self.wanted)
+            || view.project(project).is_none()
+            || !self.dismissals(view).is_empty()
+            || !self.superseded(view).is_empty()
+            || flocker_releases_core::rivals(&flocker_releases_core::whole(view, project))
+                .next()
+                .is_some()
+            || (self.has_new_data && self.held != held(view, project))
+    }
+
+    pub(super) fn body(&self, view: &MapView) -> Body {
+        let project = &self.wanted.project.name;
+        let mut body = Body::new(self.wanted.clone());
+        for old in [&self.present, &Definitions::read(view, project)] {
+            body.replaced.extend(old.fingerprints());
+            body.removed.extend(old.specs().map(|spec| spec.id));
+        }
+        if let Some(parent) = Target::read(view, project) {
+            body.removed.extend(parent.surplus(view).iter().map(|spec| spec.id));
+        }
+        body.removed.extend(self.superseded(view).iter().map(|(_, service)| service.id));
+        body.removed.retain(|id| !self.wanted.has(*id));
+        // What the project adopts is replaced too.
+        let mut adopted = self.wanted.clone();
+        for service in adopted.services.values_mut() {
+            if let Some(listed) = view.service(&service.spec.id) {
+                service.spec = listed.written();
+            }
+        }
+        adopted.volumes.clear();
+        adopted.secrets.clear();
+        adopted.complete(view);
+        body.replaced.extend(adopted.fingerprints());
+        let routes = self.wanted.active_routes().filter_map(|route| view.route(&route.spec.key));
+        body.replaced.extend(routes.map(|route| fingerprint(&route.spec)));
+        body.has_new_data = self.has_new_data;
+        body.changes = summary::summary(&self.present, &self.wanted);
+        body
+    }
+
+    /// The renamed services that it removes or defines again, each with its name in the file.
+    fn superseded(&self, view: &MapView) -> Vec<(Name, ServiceSpec)> {
+        let project = &self.wanted.project;
+        let mut renamed = origins::renamed(view, &project.name);
+        renamed.retain(|(key, service)| {
+            let name = project.services.get(key);
+            let is_redefined = name.is_some_and(|name| self.redefined.contains(name));
+            !self.wanted.has(service.id) && (self.cause == Cause::Down || is_redefined)
+        });
+        renamed
+    }
+
+    fn dismissals(&self, view: &MapView) -> Vec<Edit> {
+        let dismissal = |name| {
+            let service = view.service_named(name)?;
+            let (update, _) = updates::rolled_back(view, service)?;
+            let outcome = Some(UpdateOutcome { update: update.id, failure: None, instance: None });
+            let record = ServiceProgress { outcome, ..ServiceProgress::new(service.id) };
+            Some(Edit::PutProgress(Box::new(record)))
+        };
+        self.redefined.iter().filter_map(dismissal).collect()
+    }
+
+    /// Whether other code, or code with other secrets, is about to run on the project's data.
+    fn endangers_data(&self) -> bool {
+        let is_new = self.wanted.specs().any(|new| {
+            self.present.services.get(&new.name).is_none_or(|old| !updates::is_same(&old.spec, new))
+        });
+        !self.has_new_data && (is_new || self.present.secrets != self.wanted.secrets)
+    }
+
+    async fn take_point(
+        &self,
+        cx: &Arc<ReleaseContext>,
+        op: &Operation,
+        warnings: &mut Vec<String>,
+    ) -> Option<String> {
+        let project = &self.wanted.project.name;
+        let volumes = restore_points::volumes_of(&cx.map_view(), project);
+        let has_run = flocker_releases_core::running(&cx.map_view(), project).is_some();
+        // A takeover keeps the original data, and its application is down meanwhile.
+        if !self.endangers_data() || volumes.is_empty() || !has_run || op.kind() == Kind::TakeOver {
+            return None;
+        }
+        let cause = restore_points::Cause::Release;
+        match restore_point::take(cx, project, &volumes, cause, &op.by()).await {
+            Ok(point) if point.volumes.is_empty() => None,
+            Ok(point) => {
+                warnings.extend(point.reason().map(|why| {
+                    format!("restore point {} is not of one instant: {why}", point.name)
+                }));
+                Some(point.name)
+            }
+            Err(error) => {
+                warnings.push(format!("no restore point was taken: {}", error.message));
+                None
+            }
+        }
+    }
+
+    fn write(
+        &self,
+        cx: &Context,
+        op: &Operation,
+        body: &[u8],
+        point: Option<String>,
+    ) -> Result<(), ApiError> {
+        let project = &self.wanted.project.name;
+        let view = cx.map_view();
+        let now = cx.clock.wall();
+        let mut release = Release::next(&view, project, cx.me, self.cause, op.by(), now);
+        release.undo = Undo {
+            release: flocker_releases_core::running(&view, project),
+            point,
+            first_attempt: now,
+        };
+        let mut annotations = Vec::new();
+        if let Some(parent) = Target::read(&view, project) {
+            release.has_failed_parent = !parent.failed(&view).is_empty();
+            self.inherit_undo(&mut release, &parent.release);
+            annotations.extend(self.backup_policies(&view, &parent.body.definitions));
+        }
+        if self.held != held(&view, project) {
+            annotations.push(RELEASE_HELD.set(project, &self.held));
+        }
+        annotations.extend(release.store(&view, project, body));
+        cx.map.edit_annotated(&self.dismissals(&view), &annotations).map_err(|error| of_map(&error))
+    }
+
+    fn inherit_undo(&self, release: &mut Release, parent: &Release) {
+        let has_failed =
+            release.has_failed_parent || (parent.cause == Cause::Down && parent.has_failed_parent);
+        let is_retry = has_failed
+            && matches!(self.cause, Cause::Deploy | Cause::Down)
+            && parent.undo.release.is_some()
+            && release.created.saturating_since(parent.undo.first_attempt) < RETRY_WINDOW;
+        if is_retry && (parent.undo.point.is_some() || release.undo.point.is_none()) {
+            release.undo = parent.undo.clone();
+        } else if !self.has_new_data && (self.cause == Cause::Rollback || !self.endangers_data()) {
+            // Whoever has taken only the code back may find that the data must follow.
+            release.undo.point.clone_from(&parent.undo.point);
+        }
+    }
+
+    /// A volume that replaces a removed one of its name gets its backup settings.
+    fn backup_policies(&self, view: &MapView, earlier: &Definitions) -> Vec<Annotation> {
+        let new = self.wanted.volumes.values().filter(|volume| view.volume(&volume.id).is_none());
+        let heirs: BTreeMap<VolumeId, VolumeId> =
+            new.filter_map(|own| Some((own.id, earlier.volumes.get(&own.name)?.id))).collect();
+        let copy = |(new, old)| Some(BACKUP_POLICY.set(new, &BACKUP_POLICY.readable(view, old)?));
+        heirs.iter().filter_map(copy).collect()
+    }
+}
+
+/// Makes a release of what the project runs, unless its current release says that.
+pub(crate) fn record_present(cx: &Context, project: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let parent = Target::read(&view, project);
+    let mut body = Body::new(present(&view, project));
+    if body.definitions.services.is_empty()
+        || !flocker_releases_core::is_applied(&view, project)
+        || parent.as_ref().is_some_and(|parent| !parent.is_modified(&view))
+    {
+        return Ok(());
+    }
+    let by = cx.name.to_string();
+    let mut release = Release::next(&view, project, cx.me, Cause::Found, by, cx.clock.wall());
+    if let Some(parent) = parent {
+        body.changes = summary::summary(&parent.body.definitions, &body.definitions);
+        release.undo = parent.release.undo;
+    }
+    // A project that has outgrown the limits can still be made smaller, or be removed.
+    let Ok(bytes) = body.encode() else { return Ok(()) };
+    let pass = passes::record(&view, project, cx.me, release.id, None);
+    let mut annotations = release.store(&view, project, &bytes);
+    annotations.push(pass);
+    cx.map.edit_annotated(&[], &annotations).map_err(|error| of_map(&error))
+}
+
+/// An error after the first change must not look like a refusal.
+pub(super) fn after_change(error: ApiError) -> ApiError {
+    match error.code {
+        ErrorCode::TimedOut | ErrorCode::Fenced => error,
+        _ => ApiError { code: ErrorCode::Internal, ..error },
+    }
+}

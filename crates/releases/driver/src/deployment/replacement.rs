@@ -1,0 +1,171 @@
+//! Replaces a project's code together with its data, for a rollback or a restore. The caller stops the project,
+//! replaces the data and then commits the definitions, so that neither release runs on the other's data.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flocker_agent::context::Context;
+use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::error::of_map;
+use flocker_agent::context::operation::Operation;
+use flocker_agent::state::operation_records::Subject;
+use flocker_api::{ApiError, ErrorCode, Progress};
+use flocker_base::{Name, ServiceId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{ProjectSpec, RouteSpec, SecretSpec, ServiceSpec};
+use flocker_manifest::route::rules::is_extended;
+use flocker_plan::deploy::project::history::History;
+use flocker_releases_core::annotations::RELEASE_HELD;
+use flocker_releases_core::definitions::{Definitions, Secret, Service};
+use flocker_releases_core::{Cause, held, origins};
+use flocker_routes::route_rules;
+use tokio::sync::mpsc;
+
+use super::converge;
+use super::release::{Draft, after_change, record_present};
+use crate::context::ReleaseContext;
+use crate::{lifecycle, services};
+
+/// A project from a backup, with this cluster's ids.
+pub struct Restored {
+    pub project: ProjectSpec,
+    pub history: Option<History>,
+    pub services: Vec<Service>,
+    pub routes: Vec<RouteSpec>,
+    /// Those that change.
+    pub secrets: Vec<SecretSpec>,
+    /// The members that start last.
+    pub late: Vec<ServiceId>,
+}
+
+impl Restored {
+    fn draft(&self, view: &MapView) -> Draft {
+        let mut draft = Draft::new(view, &self.project.name, Cause::Restore);
+        let wanted = &mut draft.wanted;
+        wanted.project = self.project.clone();
+        wanted.history.clone_from(&self.history);
+        wanted.services =
+            self.services.iter().map(|own| (own.spec.name.clone(), own.clone())).collect();
+        for route in &self.routes {
+            let known = wanted.routes.get(&route.key.to_string());
+            wanted.add_route(route.clone(), known.is_some_and(|known| known.is_from_file));
+        }
+        for secret in &self.secrets {
+            wanted.secrets.insert(secret.name.clone(), Secret::of(view, secret));
+        }
+        draft.redefined = wanted.services.keys().cloned().collect();
+        draft
+    }
+}
+
+/// Refuses definitions that are too large for a release, whose routes a node cannot serve, or whose names are taken.
+pub fn check(cx: &Context, restored: &Restored) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    if restored.routes.iter().any(|route| is_extended(&route.key)) {
+        route_rules::require_support(cx)?;
+    }
+    check_names(&view, &restored.project.name)?;
+    restored.draft(&view).body(&view).encode().map(drop)
+}
+
+/// Services are stopped and replaced by name, so no name of the project may lead to another's service.
+pub(super) fn check_names(view: &MapView, project: &Name) -> Result<(), ApiError> {
+    let found = Definitions::read(view, project);
+    let lost = found.specs().find(|spec| origins::belongs_to_rival(view, project, spec));
+    lost.map_or(Ok(()), |ServiceSpec { name, .. }| {
+        Err(ApiError::new(ErrorCode::Busy, format!("another application has a service {name}"))
+            .hint(format!("run flocker down -p {project}, and deploy it again")))
+    })
+}
+
+/// Stops all services of a project, and remembers which ran. It can be repeated.
+pub async fn stop(
+    cx: &Arc<Context>,
+    project: &Name,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    converge::before_release(cx, project).await;
+    check_names(&cx.map_view(), project)?;
+    record_present(cx, project)?;
+    let view = cx.map_view();
+    let found = Definitions::read(&view, project);
+    let mut running = held(&view, project);
+    running.extend(found.specs().filter(|spec| !spec.stopped).map(|spec| spec.name.clone()));
+    hold(cx, project, &running).await?;
+    let services = Vec::from_iter(found.services.into_keys());
+    Box::pin(lifecycle::set_stopped(cx, &services, true, progress)).await?;
+    catch_up(cx).await;
+    Ok(())
+}
+
+async fn hold(cx: &Context, project: &Name, services: &BTreeSet<Name>) -> Result<(), ApiError> {
+    if held(&cx.map_view(), project) != *services {
+        let change = RELEASE_HELD.set(project, services);
+        cx.map.edit_annotated(&[], &[change]).map_err(|error| of_map(&error))?;
+        catch_up(cx).await;
+    }
+    Ok(())
+}
+
+/// Forgets that [`stop`] has stopped this service, so that a later stop counts as an operator's.
+pub(crate) async fn unhold(cx: &Context, service: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let Subject::Project(project) = Subject::of_service(&view, service) else { return Ok(()) };
+    let mut others = held(&view, &project);
+    others.remove(service);
+    hold(cx, &project, &others).await
+}
+
+/// Whether [`stop`] has stopped this service, and not an operator.
+pub(super) fn was_running(view: &MapView, project: &Name, service: &Name) -> bool {
+    held(view, project).contains(service)
+}
+
+/// Starts the services that are still held. The data must be that of their definitions.
+pub async fn give_up(cx: &Arc<Context>, project: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let mut outcome = Ok(());
+    for name in held(&view, project) {
+        if let Some(listed) = view.service_named(&name) {
+            let started = ServiceSpec { stopped: false, ..listed.spec.clone() };
+            outcome = outcome.and(services::amend(cx, &started).await);
+        }
+    }
+    outcome?;
+    hold(cx, project, &BTreeSet::new()).await
+}
+
+/// Commits the definitions of a backup whose data is in place. Returns warnings.
+pub async fn restore(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    restored: Restored,
+) -> Result<Vec<String>, ApiError> {
+    let view = cx.map_view();
+    let mut draft = restored.draft(&view);
+    let mut warnings = draft.wanted.keep_access_rules(&draft.present);
+    warnings.extend(draft.wanted.drop_blocked_routes(&view, &draft.present, |key| {
+        restored.routes.iter().any(|route| route.key == *key)
+    }));
+    warnings.extend(Box::pin(commit(cx, op, draft, &restored.late)).await?);
+    Ok(warnings)
+}
+
+/// Commits definitions whose data is in place, which starts their services. The `late` ones are left to
+/// [`super::late_members::start`]. Returns warnings.
+pub(super) async fn commit(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    mut draft: Draft,
+    late: &[ServiceId],
+) -> Result<Vec<String>, ApiError> {
+    draft.has_new_data = true;
+    for Service { spec, .. } in draft.wanted.services.values_mut() {
+        if late.contains(&spec.id) && !spec.stopped {
+            spec.stopped = true;
+            draft.held.insert(spec.name.clone());
+        }
+    }
+    let committed = Box::pin(draft.commit(cx, op)).await.map_err(after_change)?;
+    Ok(committed.into_warnings())
+}

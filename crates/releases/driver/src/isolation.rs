@@ -1,0 +1,128 @@
+//! Isolates the copy that a restore or a deployment makes, and lifts its restrictions on request.
+
+use flocker_agent::context::Context;
+use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::capabilities::{self, Capability};
+use flocker_agent::context::error::of_map;
+use flocker_api::{ApiError, ErrorCode};
+use flocker_base::Name;
+use flocker_documents::isolation::{Isolated, Mark, Restrictions};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::EngineKind;
+use flocker_manifest::project::Project;
+use flocker_plan::deploy::project::{Resolution, Resolved};
+use flocker_records::isolation;
+
+pub fn new_id(cx: &Context) -> String {
+    data_encoding::HEXLOWER.encode(&cx.random10())
+}
+
+pub fn obstacle(service: &Name, engine: &EngineKind) -> Option<String> {
+    let reason = match engine.container() {
+        Some(container) => isolation::obstacle(container)?,
+        None => "it is a plain process".to_owned(),
+    };
+    Some(format!("service {service} cannot be isolated, because {reason}"))
+}
+
+/// Marks the services of a project that is a copy already, or whose request asks for isolation.
+pub(crate) fn for_deployment(
+    cx: &Context,
+    project: &Project,
+    resolution: &mut Resolution,
+) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let name = &project.name;
+    let mut mark = isolation::marks(&view).remove(&Some(name.clone()));
+    let restrictions =
+        |mark: &Option<Mark>| Some(isolation::in_force(&view, mark.clone()?)?.restrictions);
+    let is_asked =
+        project.deployment.services.iter().any(|draft| Mark::of(draft.engine.options()).is_some());
+    if is_asked && restrictions(&mark) != Some(Restrictions::ALL) {
+        capabilities::require(cx, Capability::Isolation)?;
+        // Its old containers would run on until their updates have succeeded.
+        if view.project(name).is_some_and(|old| !old.services.is_empty()) {
+            let text = format!("project {name} is already deployed without full isolation");
+            return Err(ApiError::new(ErrorCode::Usage, text)
+                .hint(format!("remove its services first: flocker down -p {name}")));
+        }
+        mark = Some(Mark { id: new_id(cx), project: Some(name.clone()), ..Mark::REQUEST });
+    }
+    let in_force = restrictions(&mark).unwrap_or_default();
+    for draft in &mut resolution.resolved.deployment.services {
+        if in_force.network
+            && let Some(text) = obstacle(&draft.name, &draft.engine)
+        {
+            return Err(ApiError::new(ErrorCode::BadManifest, text)
+                .hint("change it or leave it out; see 'flocker isolation --help'"));
+        }
+        if let Some(options) = draft.engine.options_mut() {
+            Mark::set(options, mark.as_ref());
+        }
+    }
+    let original = resolution.resolved.record.cloned_from.as_ref();
+    if in_force.network && original.is_some_and(|original| view.project(original).is_some()) {
+        drop_new_addresses(&view, project, &mut resolution.resolved);
+    }
+    if in_force.any() {
+        resolution.resolved.notes.push(format!("project {name} is a copy: {in_force}"));
+    }
+    resolution.history.isolation = mark;
+    Ok(())
+}
+
+/// A copy's file is its original's. A route or fixed port in it may be free only because the original is down, or
+/// has yet to be deployed from that file.
+fn drop_new_addresses(view: &MapView, project: &Project, resolved: &mut Resolved) {
+    let routes =
+        resolved.deployment.routes.extract_if(.., |route| view.route(&route.key).is_none());
+    let mut dropped = Vec::from_iter(routes.map(|route| route.key.to_string()));
+    let old = view.project(&project.name).into_iter().flat_map(|old| old.endpoints.values());
+    let held = Vec::from_iter(old.flat_map(|own| &own.ports));
+    let fixed = Vec::from_iter(project.endpoints.values().flat_map(|own| &own.ports));
+    for endpoints in resolved.record.endpoints.values_mut() {
+        let ports = endpoints
+            .ports
+            .extract_if(.., |port| fixed.contains(&&*port) && !held.contains(&&*port));
+        dropped.extend(ports.map(|port| port.to_string()));
+    }
+    if !dropped.is_empty() {
+        resolved.warnings.push(format!(
+            "an isolated copy does not take {}: reach it with 'flocker route add'",
+            dropped.join(", ")
+        ));
+    }
+}
+
+fn marks_in_force(cx: &Context, project: Option<&Name>) -> Vec<Mark> {
+    let view = cx.map_view();
+    isolation::marks(&view)
+        .into_values()
+        .filter(|mark| project.is_none() || mark.project.as_ref() == project)
+        .filter_map(|mark| isolation::in_force(&view, mark))
+        .collect()
+}
+
+/// Lifts restrictions of one project or of all, and returns those that remain.
+pub async fn lift(
+    cx: &Context,
+    project: Option<&Name>,
+    lifted: Restrictions,
+) -> Result<Vec<Isolated>, ApiError> {
+    if lifted.any() {
+        catch_up(cx).await;
+        let marks = marks_in_force(cx, project);
+        let changes = Vec::from_iter(marks.iter().flat_map(|mark| isolation::lift(mark, lifted)));
+        cx.map.edit_annotated(&[], &changes).map_err(|error| of_map(&error))?;
+        for mark in marks {
+            let subject = mark.project.as_ref().map_or("services without a project", Name::as_str);
+            let left =
+                isolation::in_force(&cx.map_view(), mark.clone()).map(|mark| mark.restrictions);
+            let text = format!("{subject}: now {}", left.unwrap_or_default());
+            cx.events.add(cx.clock.wall(), "isolation.lifted", subject, text);
+        }
+        catch_up(cx).await;
+    }
+    let left = marks_in_force(cx, project).into_iter();
+    Ok(left.map(|Mark { project, restrictions, .. }| Isolated { project, restrictions }).collect())
+}

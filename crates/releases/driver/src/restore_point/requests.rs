@@ -1,0 +1,323 @@
+//! Creates, lists and removes a project's restore points, and sets its volumes back to one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_agent::catalog::{browse, inventory, selector};
+use flocker_agent::context::operation::{self, Operation};
+use flocker_agent::context::{Context, lookup};
+use flocker_agent::service::gate;
+use flocker_agent::state::operation_records::{Kind, Subject};
+use flocker_api::{ApiError, ErrorCode, VolumeChanged};
+use flocker_base::{Name, ServiceId, VolumeId};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{ProjectSpec, ServiceSpec, VolumeSpec};
+use flocker_protocol::restore_points::{PointEntry, PointRequest};
+use flocker_records::{ensembles, groups};
+use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
+use flocker_replicate::Guid;
+use flocker_snapshots::context::SnapshotContext;
+use flocker_snapshots::naming;
+use flocker_snapshots::volumes::rollback_members;
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+
+pub mod replication;
+
+use crate::context::ReleaseContext;
+use crate::deployment::release;
+use crate::restore_point;
+
+/// The most named points of one project.
+const MAX_NAMED: usize = 100;
+const REPLICATE_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub async fn run(cx: &Arc<ReleaseContext>, request: PointRequest) -> Result<PointEntry, ApiError> {
+    let (PointRequest::Create { project, .. } | PointRequest::Remove { project, .. }) = &request;
+    let command = format!("flocker snapshot create --all -p {project}");
+    let op = operation::begin(cx, Subject::Project(project.clone()), Kind::RestorePoint, command)
+        .await?;
+    let result = match request {
+        PointRequest::Create { project, name } => Box::pin(create(cx, &op, &project, name)).await,
+        PointRequest::Remove { project, name, dry_run } => remove(cx, &project, &name, dry_run),
+    };
+    let point = op.end(result).await?;
+    Ok(entry(&point, |_, _| true))
+}
+
+pub async fn create(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    project: &Name,
+    name: Option<String>,
+) -> Result<RestorePoint, ApiError> {
+    let volumes = restore_points::volumes_of(&cx.map_view(), project);
+    if let Some(name) = &name {
+        check_name(cx, project, &volumes, name).await?;
+    }
+    op.step("snapshot").await?;
+    release::record_present(cx, project)?;
+    let point =
+        restore_point::take_as(cx, project, &volumes, Cause::Manual, &op.by(), name).await?;
+    if point.volumes.is_empty() {
+        return Err(ApiError::not_found(format!("project {project} has no volume with data")));
+    }
+    keep_if_complete(cx, project, point)
+}
+
+/// No rollback accepts a point that lacks a volume, so it is removed and its name is free again.
+pub fn keep_if_complete(
+    cx: &Context,
+    project: &Name,
+    point: RestorePoint,
+) -> Result<RestorePoint, ApiError> {
+    let Some(volume) = point.volumes.iter().find(|volume| volume.snapshot.is_none()) else {
+        return Ok(point);
+    };
+    remove(cx, project, &point.name, false)?;
+    let why = volume.fault.as_deref().unwrap_or("no live node has one");
+    let text = format!("cannot get a snapshot of volume {}: {why}", volume.name);
+    Err(ApiError::new(ErrorCode::Busy, text)
+        .hint("no restore point was created: see 'flocker status'"))
+}
+
+async fn check_name(
+    cx: &Arc<Context>,
+    project: &Name,
+    volumes: &[VolumeId],
+    name: &str,
+) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let points = restore_points::all(&view, project);
+    if restore_points::is_generated(name) || points.iter().any(|point| point.name == name) {
+        let text = format!("the name {name} is taken, or reserved for automatic restore points");
+        return Err(ApiError::new(ErrorCode::Usage, text).hint("choose another name"));
+    }
+    if points.iter().filter(|point| point.is_named()).count() >= MAX_NAMED {
+        let text =
+            format!("project {project} has {MAX_NAMED} named restore points, which is the limit");
+        return Err(ApiError::new(ErrorCode::Usage, text)
+            .hint("remove one: flocker snapshot rm --all NAME"));
+    }
+    let catalogs = join_all(volumes.iter().map(|id| inventory::gather(cx, *id))).await;
+    for (id, (catalog, _)) in volumes.iter().zip(catalogs) {
+        if let Some(volume) = view.volume(id) {
+            naming::check(name, &volume.spec.name, &catalog)?;
+        }
+    }
+    Ok(())
+}
+
+pub fn remove(
+    cx: &Context,
+    project: &Name,
+    name: &str,
+    dry_run: bool,
+) -> Result<RestorePoint, ApiError> {
+    let view = cx.map_view();
+    let point = restore_points::find(&view, project, name).ok_or_else(|| {
+        let shown = name.escape_debug().to_string();
+        ApiError::not_found(format!("project {project} has no restore point {shown:.64}"))
+            .hint("list them: flocker history")
+    })?;
+    if !dry_run {
+        naming::store(
+            cx,
+            restore_points::remove_if(&view, |owner, own| owner == project && *own == point),
+        )?;
+    }
+    Ok(point)
+}
+
+/// A project's points, newest first, with what the live nodes still have of each.
+pub async fn entries(cx: &Arc<Context>, project: &Name) -> Vec<PointEntry> {
+    let points = restore_points::all(&cx.map_view(), project);
+    let volumes: BTreeSet<_> =
+        points.iter().flat_map(|point| &point.volumes).map(|volume| volume.id).collect();
+    let held = join_all(volumes.iter().map(|id| held_snapshots(cx, *id))).await;
+    let held: BTreeMap<_, _> = volumes.into_iter().zip(held).collect();
+    points
+        .iter()
+        .map(|point| entry(point, |volume, snapshot| held[&volume].contains(&snapshot)))
+        .collect()
+}
+
+async fn held_snapshots(cx: &Arc<Context>, volume: VolumeId) -> BTreeSet<Guid> {
+    if present(&cx.map_view(), volume).is_none() {
+        return BTreeSet::new();
+    }
+    let (catalog, _) = inventory::gather(cx, volume).await;
+    let tips = catalog.branches.iter().map(|(_, branch)| branch.tip.guid);
+    catalog.line.iter().map(|known| known.info.guid).chain(tips).collect()
+}
+
+fn present(view: &MapView, volume: VolumeId) -> Option<&VolumeSpec> {
+    view.volume(&volume).map(|listed| &listed.spec).filter(|spec| spec.policy.trash.is_none())
+}
+
+fn entry(point: &RestorePoint, is_held: impl Fn(VolumeId, Guid) -> bool) -> PointEntry {
+    let missing = point
+        .volumes
+        .iter()
+        .filter(|volume| !volume.snapshot.is_some_and(|id| is_held(volume.id, id)));
+    PointEntry {
+        name: point.name.clone(),
+        taken_unix_ms: point.taken.as_millis(),
+        by: point.by.clone(),
+        cause: point.cause.as_str().to_owned(),
+        release: point.release,
+        consistent: point.is_consistent(),
+        reason: point.reason(),
+        pause_us: point.pause_us,
+        volumes: point.volumes.iter().map(|volume| volume.name.clone()).collect(),
+        missing: missing.map(|volume| volume.name.clone()).collect(),
+    }
+}
+
+/// A volume to set back.
+struct Target {
+    id: VolumeId,
+    name: Name,
+    /// Of a group, the members that are no other project's.
+    members: Vec<Name>,
+    snapshot: String,
+}
+
+impl Target {
+    async fn roll_back(
+        &self,
+        cx: &Arc<SnapshotContext>,
+        dry_run: bool,
+    ) -> Result<VolumeChanged, ApiError> {
+        let (progress, _) = mpsc::channel(1);
+        let members = self.members.clone();
+        Box::pin(rollback_members(cx, &self.name, members, &self.snapshot, dry_run, &progress))
+            .await
+    }
+
+    async fn check(&self, cx: &Arc<SnapshotContext>, point: &RestorePoint) -> Result<(), ApiError> {
+        let master = lookup::master(cx, self.id)?;
+        let found = browse::find(cx, &self.name, &self.snapshot).await;
+        let holders = found.map_err(|_missing| lost(point, &self.name))?.snapshot.nodes;
+        self.roll_back(cx, true).await.map_err(|error| {
+            match cx.service_of(self.id).zip(holders.first()) {
+                Some((service, holder)) if !holders.contains(&master) => error.hint(format!(
+                    "first move {} to {}, which has it",
+                    service.name,
+                    cx.name_of(*holder)
+                )),
+                _ => error,
+            }
+        })?;
+        gate::ask_ahead(cx, self.id, false).await
+    }
+}
+
+fn lost(point: &RestorePoint, volume: &Name) -> ApiError {
+    ApiError::not_found(format!(
+        "no live node has volume {volume} as of restore point {}",
+        point.name
+    ))
+    .hint("choose another one: flocker history")
+}
+
+/// The point's volumes, but for those that the project only uses, or that have become another's.
+fn targets(view: &MapView, project: &Name, point: &RestorePoint) -> Result<Vec<Target>, ApiError> {
+    let own = restore_points::volumes_of(view, project);
+    let mut targets = Vec::new();
+    for volume in &point.volumes {
+        let spec = present(view, volume.id).ok_or_else(|| {
+            let name = &volume.name;
+            ApiError::not_found(format!(
+                "volume {name} of restore point {} was removed",
+                point.name
+            ))
+            .hint(format!("if it is still in the trash: flocker volume undelete {name}"))
+        })?;
+        let is_user =
+            |record: &ProjectSpec| !restore_points::keys_in(view, record, &spec.name).is_empty();
+        if !own.contains(&volume.id) && view.projects().any(|listed| is_user(&listed.spec)) {
+            continue;
+        }
+        let others = view.projects().filter(|listed| listed.spec.name != *project);
+        let foreign: Vec<_> = others
+            .flat_map(|listed| restore_points::keys_in(view, &listed.spec, &spec.name))
+            .collect();
+        let members = groups::members(view, volume.id).into_keys();
+        targets.push(Target {
+            id: volume.id,
+            name: spec.name.clone(),
+            members: members.filter(|key| !foreign.contains(&(*key, false))).cloned().collect(),
+            snapshot: selector::id(&volume.snapshot.ok_or_else(|| lost(point, &spec.name))?),
+        });
+    }
+    Ok(targets)
+}
+
+/// Fails unless every volume can be set back now. Returns warnings, and changes nothing.
+pub(crate) async fn check(
+    cx: &Arc<SnapshotContext>,
+    project: &Name,
+    point: &RestorePoint,
+) -> Result<Vec<String>, ApiError> {
+    let view = cx.map_view();
+    let targets = targets(&view, project, point)?;
+    for checked in join_all(targets.iter().map(|target| target.check(cx, point))).await {
+        checked?;
+    }
+    let name = &point.name;
+    let mut warnings = Vec::from_iter(
+        point.reason().map(|why| format!("restore point {name} is not from one instant: {why}")),
+    );
+    for id in restore_points::volumes_of(&view, project) {
+        if let Some(volume) = present(&view, id).filter(|_| point.volume(id).is_none()) {
+            warnings.push(format!(
+                "volume {} is not in restore point {name}, and keeps its data",
+                volume.name
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Sets the volumes of a stopped project back, and returns a sentence for each. What they held is kept in branches.
+/// It can be repeated after a failure.
+pub async fn set_back(
+    cx: &Arc<SnapshotContext>,
+    project: &Name,
+    point: &RestorePoint,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<String>, ApiError> {
+    check(cx, project, point).await?;
+    let mut done = Vec::new();
+    let mut masters = Vec::new();
+    let targets = targets(&cx.map_view(), project, point)?;
+    for target in targets {
+        masters.push((target.id, lookup::master(cx, target.id)?));
+        let changed = target.roll_back(cx, false).await?;
+        done.push(changed.text);
+        warnings.extend(changed.warnings);
+    }
+    let confirm =
+        |(volume, master)| Box::pin(replication::confirm(cx, volume, master, REPLICATE_TIMEOUT));
+    for confirmed in join_all(masters.into_iter().map(confirm)).await {
+        warnings.extend(confirmed?);
+    }
+    Ok(done)
+}
+
+/// The members of databases that must start after their siblings.
+pub(crate) fn late_services(view: &MapView, point: &RestorePoint) -> Vec<ServiceId> {
+    let state = |service: &ServiceSpec| {
+        let volume = point.volume(service.volume_id()?)?;
+        Some((service.id, volume.fault.is_none(), volume.taken))
+    };
+    let is_late = |service: &&ServiceSpec| {
+        let members: Vec<_> =
+            ensembles::siblings(view, service).into_iter().filter_map(state).collect();
+        restore_points::late_members(&members).contains(&service.id)
+    };
+    let services = point.volumes.iter().flat_map(|volume| view.services_with(volume.id));
+    services.map(|listed| &listed.spec).filter(is_late).map(|service| service.id).collect()
+}

@@ -1,0 +1,110 @@
+//! Words the update of a name's address records, for `nsupdate` or the user's command. An update never
+//! leaves a set of records empty, and concerns no other name or type. Pure.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use flocker_agent::node::program::{Credentials, ProgramCall};
+use serde::{Deserialize, Serialize};
+
+const TIME_LIMIT: Duration = Duration::from_secs(20);
+const DNS_PORT: u16 = 53;
+
+/// How one name is updated. The map has it encrypted.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Provider {
+    /// `None` for RFC 2136.
+    pub(crate) command: Option<String>,
+    pub(crate) credentials: Credentials,
+    pub(crate) ttl_seconds: u32,
+    pub(crate) allows_private: bool,
+}
+
+impl Provider {
+    /// One call for each type of which there are addresses.
+    pub(crate) fn calls(
+        &self,
+        name: &str,
+        addresses: &[IpAddr],
+    ) -> Result<Vec<ProgramCall>, String> {
+        let (mut calls, ttl) = (Vec::new(), self.ttl_seconds.to_string());
+        for (kind, is_ipv4) in [("A", true), ("AAAA", false)] {
+            let own = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4);
+            let own = Vec::from_iter(own.map(IpAddr::to_string));
+            let call = match &self.command {
+                _ if own.is_empty() => continue,
+                Some(command) => ProgramCall::shell(command, TIME_LIMIT)
+                    .variable("FLOCKER_DNS_NAME", name)
+                    .variable("FLOCKER_DNS_TYPE", kind)
+                    .variable("FLOCKER_DNS_TTL", &ttl)
+                    .variable("FLOCKER_DNS_ADDRESSES", &own.join(" ")),
+                None => {
+                    let mut lines = self.login()?;
+                    // A server would ignore records beside an alias, and report success.
+                    lines.push(format!("prereq nxrrset {name}. CNAME"));
+                    lines.push(format!("update delete {name}. {kind}"));
+                    lines.extend(
+                        own.iter().map(|one| format!("update add {name}. {ttl} {kind} {one}")),
+                    );
+                    let arguments = ["nsupdate", "-v", "-t", "8"].map(str::to_owned);
+                    let mut call = ProgramCall::new(arguments.into(), TIME_LIMIT);
+                    call.input = lines.join("\n") + "\nsend\n";
+                    call
+                }
+            };
+            calls.push(call.credentials(&self.credentials));
+        }
+        Ok(calls)
+    }
+
+    /// The variables are lego's, so that one file serves records and certificates.
+    fn login(&self) -> Result<Vec<String>, String> {
+        let word = |name: &str| {
+            let value = self.credentials.get(name);
+            value.filter(|value| value.bytes().all(|byte| byte.is_ascii_graphic())).ok_or_else(
+                || format!("without --command, the credentials must set {name} to one word"),
+            )
+        };
+        let (host, port) = server(word("RFC2136_NAMESERVER")?)
+            .ok_or("RFC2136_NAMESERVER must be HOST or HOST:PORT")?;
+        let algorithm = word("RFC2136_TSIG_ALGORITHM")?.trim_end_matches('.');
+        let (key, secret) = (word("RFC2136_TSIG_KEY")?, word("RFC2136_TSIG_SECRET")?);
+        Ok(vec![format!("server {host} {port}"), format!("key {algorithm}:{key} {secret}")])
+    }
+}
+
+/// Reads a name server's `HOST` or `HOST:PORT`.
+pub(crate) fn server(text: &str) -> Option<(String, u16)> {
+    let address = text
+        .parse::<SocketAddr>()
+        .or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, DNS_PORT)));
+    if let Ok(address) = address {
+        return Some((address.ip().to_string(), address.port()));
+    }
+    let (host, port) = match text.split_once(':') {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (text, DNS_PORT),
+    };
+    let is_valid = (1..=253).contains(&host.len())
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    is_valid.then(|| (host.to_owned(), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_replaces_one_type_at_once_and_has_the_key_in_its_input() {
+        let file = "RFC2136_NAMESERVER=[::1]:54\nRFC2136_TSIG_ALGORITHM=hmac-sha256.\n\
+            RFC2136_TSIG_KEY=k\nRFC2136_TSIG_SECRET=c2VjcmV0";
+        let credentials = Credentials::parse(file.as_bytes()).unwrap();
+        let provider =
+            Provider { command: None, credentials, ttl_seconds: 30, allows_private: false };
+        let calls = provider.calls("a.example", &[[192, 0, 2, 1].into()]).unwrap();
+        let expected = "server ::1 54\nkey hmac-sha256:k c2VjcmV0\nprereq nxrrset a.example. CNAME\n\
+            update delete a.example. A\nupdate add a.example. 30 A 192.0.2.1\nsend\n";
+        assert_eq!(Vec::from_iter(calls.iter().map(|call| call.input.as_str())), [expected]);
+        assert!(provider.calls("a.example", &[]).unwrap().is_empty());
+    }
+}

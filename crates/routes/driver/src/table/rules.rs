@@ -1,0 +1,70 @@
+//! Turns the hosts that have rules into the proxy's routes. Pure.
+
+use flocker_gossip::model::SecretName;
+use flocker_manifest::route::rules::Rule;
+use flocker_proxy::RouteTable;
+use flocker_proxy::{Htpasswd, HttpRoute, Redirect, TrustedNet};
+use flocker_routes_core::sites::{Entry, Sites};
+
+/// Reads the password file in a secret.
+pub type Passwords<'a> = dyn FnMut(&SecretName) -> Result<Htpasswd, String> + 'a;
+
+/// Routes that are not served, each with a sentence that names it and the reason.
+pub type Problems = Vec<(String, String)>;
+
+/// Takes the hosts with rules out of a table that has all its certificates, and returns their routes.
+pub fn apply(
+    sites: &Sites<'_>,
+    table: &mut RouteTable,
+    passwords: &mut Passwords<'_>,
+) -> (Vec<HttpRoute>, Problems) {
+    let (mut routes, mut problems) = (Vec::new(), Vec::new());
+    for (address, (service, rule)) in &sites.resolve() {
+        let path = if address.path.is_empty() { "/" } else { address.path };
+        let mut route = HttpRoute::new(address.host, path, *service);
+        route.is_tls = address.is_tls;
+        let rule = rule.map_err(str::to_owned);
+        if let Err(why) = rule.and_then(|rule| configure(&mut route, rule, passwords)) {
+            route.users = Some(Htpasswd::default());
+            problems.push((address.to_string(), format!("{address}: {why}")));
+        }
+        if !address.is_tls && has_automatic_https(sites, address.host, table) {
+            let mut secure = route.clone();
+            secure.is_tls = true;
+            routes.push(secure);
+        }
+        routes.push(route);
+    }
+    for route in &routes {
+        let names = if route.is_tls { &mut table.tls_names } else { &mut table.hosts };
+        names.remove(&route.host);
+    }
+    (routes, problems)
+}
+
+/// Under a wildcard with automatic HTTPS, a host must not fall to the wildcard's route for lack of a certificate.
+fn has_automatic_https(sites: &Sites<'_>, host: &str, table: &RouteTable) -> bool {
+    let is_http = |entries: &[Entry<'_>]| entries.iter().all(|entry| !entry.address.is_tls);
+    let has_certificate = |host: &str| table.certificates.contains_key(host);
+    let above = sites.above(host);
+    let is_covered = above.first().is_some_and(|entry| has_certificate(entry.address.host));
+    (has_certificate(host) || (is_covered && is_http(above))) && is_http(sites.on(host))
+}
+
+fn configure(
+    route: &mut HttpRoute,
+    rule: &Rule,
+    passwords: &mut Passwords<'_>,
+) -> Result<(), String> {
+    let networks = |texts: &[String]| -> Result<Vec<TrustedNet>, String> {
+        let parsed: Result<_, _> = texts.iter().map(|text| text.parse::<TrustedNet>()).collect();
+        parsed.map_err(|error| error.to_string())
+    };
+    route.allow = Some(networks(&rule.allow)?).filter(|allowed| !allowed.is_empty());
+    route.trusted_proxies = networks(&rule.trusted_proxies)?;
+    route.users = rule.basic_auth.as_ref().map(passwords).transpose()?;
+    route.strip_prefix = rule.strip_prefix;
+    route.redirect =
+        rule.redirect.as_ref().map(|to| Redirect::new(&to.to, to.status, to.keep_path));
+    Ok(())
+}

@@ -1,0 +1,239 @@
+//! Takes a volume, or a path in it, back to a snapshot on its master. What is replaced is always kept.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_agent::catalog::selector::format_time;
+use flocker_agent::context::Context;
+use flocker_agent::service::{gate, pairs, updates};
+use flocker_agent::state::gate::{Intent, Permit};
+use flocker_agent::volume::{log_directory, services};
+use flocker_api::{ApiError, ErrorCode, VolumeChanged};
+use flocker_base::VolumeId;
+use flocker_engine::layout;
+use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_records::{groups, restores};
+use flocker_replicate::{BackendError, BranchInfo, Guid, Keep, tree};
+
+use crate::changed;
+use crate::operations::{StepReporter, blocking, leads, spec};
+
+/// Time for a service to serve again after its files were replaced.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs `change` while the volume's services are stopped and their requests are held. Afterwards it
+/// replicates the volume, and waits for the services. `what` names the operation in status.
+pub(crate) async fn while_stopped<F: Future<Output = Result<VolumeChanged, ApiError>>>(
+    cx: &Arc<Context>,
+    volume: &VolumeSpec,
+    what: String,
+    told: &StepReporter<'_>,
+    change: impl FnOnce(Permit) -> F,
+) -> Result<VolumeChanged, ApiError> {
+    leads(cx, volume)?;
+    let (lock, permit) = gate::enter(cx, Intent::ReplaceData, volume.id, what).await?;
+    let replicas_kept = Box::pin(pairs::keep_replicas(cx, volume.id)).await?;
+    leads(cx, volume)?;
+    let service = cx.active_with(volume.id).into_iter().next();
+    // A service that was removed a moment ago may still run.
+    if service.is_some() || cx.instance_of(volume.id).is_some() {
+        told.step("stop", "stopping the service; requests are held");
+        lock.set_step("stopping the service");
+        let stopped = services::stop_all(cx, volume.id, &permit).await;
+        stopped.map_err(|e| ApiError::internal(format!("cannot stop its service: {e}")))?;
+    }
+    cx.refresh_instances().await;
+    for service in cx.services_of(volume.id) {
+        // Afterwards it would hold the wrong data.
+        let taken = updates::snapshot_if_due(cx, &service).await;
+        taken.map_err(|error| ApiError::internal(error.to_string()))?;
+    }
+    told.step("roll-back", "replacing the files");
+    lock.set_step("replacing the files");
+    let done = change(permit).await;
+    let refreshed = cx.replicator.refresh(volume.id).await;
+    // If no service writes to the volume, nothing else would update the replicas.
+    if done.is_ok()
+        && let Err(error) = cx.replicator.snapshot_as_is(volume.id).await
+    {
+        tracing::warn!(
+            volume = %volume.name,
+            %error,
+            "cannot snapshot the rolled-back volume; its replicas will be updated later"
+        );
+    }
+    drop(lock);
+    cx.wake.for_volume(volume.id);
+    let mut warning = None;
+    if let Some(service) = service {
+        told.step("start", "starting the service again");
+        if cx.until_serving_here(volume.id, SERVE_TIMEOUT).await.is_none() {
+            warning = Some(format!(
+                "{} is not responding yet: see flocker status and the log of {}",
+                service.name, cx.name
+            ));
+        }
+    }
+    let mut done = done?;
+    refreshed.map_err(|e| ApiError::internal(e.to_string()))?;
+    // Another node may have taken over meanwhile, with the previous data.
+    leads(cx, volume)?;
+    done.warnings.extend(replicas_kept);
+    done.warnings.extend(warning);
+    Ok(done)
+}
+
+pub(crate) async fn rollback(
+    cx: &Arc<Context>,
+    volume: VolumeId,
+    to: Guid,
+    told: &StepReporter<'_>,
+) -> Result<VolumeChanged, ApiError> {
+    let volume = &spec(cx, volume)?;
+    let name = &volume.name;
+    let change = |permit| async move {
+        let (head, kept) = branch_and_return(cx, volume, to, &permit).await?;
+        if restores::awaits_restore(&cx.map_view(), volume.id) {
+            // The user has given the restore up.
+            flocker_agent::context::edits::store(cx, vec![restores::end_restore(volume.id)])
+                .await?;
+        }
+        let text =
+            format!("volume {name} was rolled back; its previous state is kept as branch {kept}");
+        Ok(VolumeChanged { snapshot: Some(head), kept: Some(kept), ..changed(name, text) })
+    };
+    let done = while_stopped(cx, volume, format!("roll back {name}"), told, change).await?;
+    cx.events.add(cx.clock.wall(), "volume.rolled-back", name.as_str(), done.text.clone());
+    Ok(done)
+}
+
+/// Keeps the volume's state as a branch, and returns the volume to a snapshot. Returns the new
+/// snapshot and the branch.
+pub(crate) async fn branch_and_return(
+    cx: &Arc<Context>,
+    volume: &VolumeSpec,
+    to: Guid,
+    _permit: &Permit,
+) -> Result<(String, String), ApiError> {
+    let keep = Keep {
+        name: backup_name(cx),
+        epoch: leads(cx, volume)?,
+        now: cx.clock.wall(),
+        guid: cx.guid(),
+    };
+    let (guid, id) = (cx.guid(), volume.id);
+    blocking(cx, move |backend| {
+        let info = backend.rollback(id, to, guid, &keep)?;
+        let branches = backend.branches(id)?;
+        let holds = |branch: &&BranchInfo| {
+            branch.snapshots.iter().any(|snapshot| snapshot.guid == keep.guid)
+        };
+        let kept = branches.iter().find(holds).map_or(keep.name, |branch| branch.name.clone());
+        Ok((info.head.to_string(), kept))
+    })
+    .await
+}
+
+/// The name of what is replaced now.
+pub(crate) fn backup_name(cx: &Context) -> String {
+    format!("before-{}", format_time(cx.clock.wall()).trim_end_matches('Z').replace(':', "-"))
+}
+
+/// Restores a file or directory. A container keeps seeing the directory that it has mounted, whatever
+/// gets its name, so services restart if the path contains the source of a mount.
+pub async fn path(
+    cx: &Arc<Context>,
+    volume: VolumeId,
+    from: tree::Opener,
+    path: Vec<u8>,
+    told: &StepReporter<'_>,
+) -> Result<VolumeChanged, ApiError> {
+    let volume = spec(cx, volume)?;
+    leads(cx, &volume)?;
+    let mut is_mounted = log_directory::split_off(cx, volume.id)
+        .await
+        .is_some_and(|log| log.starts_with(OsStr::from_bytes(&path)));
+    for service in cx.services_of(volume.id) {
+        let sources = mount_sources(cx, &service).await;
+        is_mounted |= sources.iter().any(|source| source.starts_with(OsStr::from_bytes(&path)));
+    }
+    let what = format!("restore {} in {}", tree::shown(&path), volume.name);
+    let change = |permit| copy(cx, &volume, from, path, is_mounted, permit);
+    if is_mounted {
+        return while_stopped(cx, &volume, what, told, change).await;
+    }
+    let (permit, _) = gate::wait(cx, Intent::RestoreFiles, volume.id).await?;
+    told.step("restore", "copying files from the snapshot");
+    change(permit).await
+}
+
+/// The paths in its volume that a service's container has mounted, those for its image's `VOLUME`s included.
+async fn mount_sources(cx: &Context, service: &ServiceSpec) -> Vec<PathBuf> {
+    let Some(container) = service.engine.container() else { return Vec::new() };
+    let whole = service.volume.iter().filter(|mount| !mount.path.is_empty());
+    let parts = container.options.mounts.iter().filter_map(|mount| {
+        let part = mount.part()?;
+        let member = Path::new(part.member.as_ref().map_or("", |member| member.as_str()));
+        Some((member.join(&part.subpath), &mount.target))
+    });
+    let mounts: Vec<_> = whole.map(|mount| (PathBuf::new(), &mount.path)).chain(parts).collect();
+    let of_image = cx.images.local.volumes_of(&container.pinned_image()).await.unwrap_or_default();
+    let mut sources = Vec::new();
+    for (source, target) in mounts {
+        let below = of_image.iter().filter_map(|path| Path::new(path).strip_prefix(target).ok());
+        sources.extend(below.map(|below| source.join(below)));
+        sources.push(source);
+    }
+    sources
+}
+
+/// `is_locked` says that the caller has paused reconciliation.
+async fn copy(
+    cx: &Arc<Context>,
+    volume: &VolumeSpec,
+    open: tree::Opener,
+    path: Vec<u8>,
+    is_locked: bool,
+    _permit: Permit,
+) -> Result<VolumeChanged, ApiError> {
+    let (id, name, shown, aside) = (volume.id, &volume.name, tree::shown(&path), backup_name(cx));
+    if is_locked {
+        log_directory::join(cx, id).await.map_err(|error| ApiError::internal(error.to_string()))?;
+    }
+    let all = Arc::clone(cx);
+    let restored = blocking(cx, move |backend| {
+        let tree = open()?;
+        let live = backend.live(id)?.ok_or(BackendError::NotWritable(id))?;
+        if groups::root_member(&all.map_view(), id).is_some() && !layout::is_complete(&live) {
+            return Ok(None);
+        }
+        let may = || {
+            (all.writable_epoch(id).is_some() && (is_locked || !all.volumes.locks.is_paused(id)))
+                .then_some(())
+                .ok_or(BackendError::NotWritable(id))
+        };
+        tree::restore(&*tree, &path, &live, &aside, &may).map(Some)
+    });
+    let restored = restored.await?.ok_or_else(|| {
+        ApiError::new(ErrorCode::Busy, format!("volume {name} is about to become a group"))
+            .hint("try again when its services have started")
+    })?;
+    // Had the lease ended meanwhile, the next master would lack the files; a branch keeps them here.
+    leads(cx, volume)?;
+    let kept = restored.kept.as_deref().map(tree::shown);
+    let text = match &kept {
+        None => format!("{shown} was restored in {name}"),
+        Some(kept) => {
+            format!("{shown} was restored in {name}; the previous version is kept as {kept}")
+        }
+    };
+    Ok(VolumeChanged { kept, warnings: skipped(restored.copied.left_out), ..changed(name, text) })
+}
+
+/// The warning about the special files that a restore left out, if there were any.
+pub(crate) fn skipped(count: u64) -> Vec<String> {
+    Vec::from_iter((count > 0).then(|| format!("{count} sockets or devices were skipped")))
+}

@@ -1,0 +1,339 @@
+//! Coordinates the requests that move data between machines for the command line, over the links of
+//! [`flocker_protocol`].
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `volumes` | imports and exports |
+//! | `takeover` | finds what Docker Compose has of a project, copies it, deploys on it, and undoes all that |
+//! | `pairs` | restarts a fixed primary on the data of a read replica |
+//! | `endpoint` | a node's end of a link |
+//! | `context` | passes the messages of backups on to their crate |
+
+#![allow(missing_docs, reason = "this crate is internal")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flocker_agent::context::capabilities::{Capability, lacks};
+use flocker_agent::context::lookup::require_member;
+use flocker_agent::context::{Context, admission};
+use flocker_agent::volume::pending_edits::master_of;
+use flocker_api::{ApiError, Duplex, ErrorCode, Progress, StepState};
+use flocker_base::clock::millis;
+use flocker_base::{BootTime, StoreId, VolumeId};
+use flocker_gossip::model::ServiceSpec;
+use flocker_protocol::lifecycle::Lifecycle;
+use flocker_protocol::link::{self, Link, Signaller, encode};
+use flocker_protocol::messages::{Command, Outcome, Request, Signal, UNKNOWN_REQUEST};
+use flocker_protocol::pairs::FromReplica;
+use flocker_protocol::releases::Rollback;
+use flocker_releases::deployment::project_rollback;
+use flocker_releases::{lifecycle, rollout};
+use flocker_replicate::transfer::Totals;
+use flocker_tasks::SpawnBoxed as _;
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+pub mod context;
+pub mod endpoint;
+pub mod pairs;
+pub mod takeover;
+mod volumes;
+
+use endpoint::LINGER;
+
+use crate::context::TransferContext;
+
+/// Time for the request to arrive, for a node to be reached, and for a short answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for a command that visits every file, or that stops or starts containers.
+pub const WORK_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time between two updates of the progress bar.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A machine that takes part in a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Site {
+    Client,
+    Node(StoreId),
+}
+
+/// The number of one of a coordinator's links.
+pub type End = usize;
+const CLIENT: End = 0;
+
+pub struct Coordinator {
+    pub cx: Arc<TransferContext>,
+    pub links: Vec<Link>,
+    tasks: JoinSet<()>,
+    pub user: Reporter,
+    /// The user has pressed Ctrl-C.
+    pub interrupted: CancellationToken,
+    /// That, or the client is gone, or the agent is stopping.
+    pub abandoned: CancellationToken,
+}
+
+#[derive(Clone)]
+pub struct Reporter {
+    cx: Arc<Context>,
+    pub signals: Signaller,
+    began: BootTime,
+}
+
+impl Reporter {
+    /// A client that has stopped reading loses reports, so that it cannot stop the work.
+    async fn send(&self, signal: Signal) {
+        timeout(ANSWER_TIMEOUT, self.signals.send(signal)).await.ok();
+    }
+
+    pub async fn step(&self, step: &str, state: StepState, text: String) {
+        let elapsed_ms = millis(self.cx.now().saturating_since(self.began));
+        self.send(Signal::Step(Progress { step: step.to_owned(), text, state, elapsed_ms })).await;
+    }
+
+    /// Waits until these services are ready, and shows what they wait for.
+    pub async fn await_services(
+        &self,
+        services: &[ServiceSpec],
+        within: Duration,
+    ) -> Result<(), ApiError> {
+        let (steps, mut reported) = mpsc::channel::<Progress>(64);
+        let waiting = async move { rollout::wait(&self.cx, services, within, &steps).await };
+        let reporting = async {
+            while let Some(Progress { step, state, text, .. }) = reported.recv().await {
+                self.step(&step, state, text).await;
+            }
+        };
+        tokio::join!(waiting, reporting).0
+    }
+
+    pub async fn note(&self, text: String) {
+        self.send(Signal::Note(text)).await;
+    }
+
+    pub async fn warn(&self, warnings: impl IntoIterator<Item = String, IntoIter: Send> + Send) {
+        for warning in warnings {
+            self.send(Signal::Warning(warning)).await;
+        }
+    }
+}
+
+/// Serves one request of the command line.
+pub async fn serve(cx: &Arc<TransferContext>, stream: Box<dyn Duplex>, stop: CancellationToken) {
+    let (cx, mut tasks) = (Arc::clone(cx), JoinSet::new());
+    let (client, mut signals) = Link::over(stream, "the command line", &mut tasks);
+    let user = Reporter { cx: Arc::clone(&cx), signals: client.signaller(), began: cx.now() };
+    let first = timeout(ANSWER_TIMEOUT, signals.recv()).await;
+    let (interrupted, abandoned) = (CancellationToken::new(), stop.child_token());
+    let tokens = (interrupted.clone(), abandoned.clone());
+    tasks.spawn_boxed(async move {
+        if signals.recv().await.is_some() {
+            tokens.0.cancel();
+        }
+        tokens.1.cancel();
+    });
+    let links = vec![client];
+    let mut coordinator = Coordinator { cx, links, tasks, user, interrupted, abandoned };
+    let outcome = match first {
+        Ok(Some(Signal::Request(request))) => Box::pin(coordinator.run(*request)).await,
+        _ => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
+            .hint("the CLI and agent versions may differ: see 'flocker version'")),
+    };
+    let Coordinator { cx, links, tasks, user, .. } = coordinator;
+    let closing = async move {
+        user.signals
+            .send(Signal::Done(
+                outcome
+                    .map_err(|error| ApiError { message: cx.with_names(&error.message), ..error }),
+            ))
+            .await;
+        drop((links, user));
+        tasks.join_all().await;
+    };
+    drop(timeout(LINGER, closing).await);
+}
+
+impl Coordinator {
+    /// One without a client, for a resumed operation. Its reports go nowhere.
+    pub fn detached(cx: &Arc<TransferContext>) -> Self {
+        let (client, _) = Link::pair("the command line");
+        Self {
+            cx: Arc::clone(cx),
+            user: Reporter { cx: Arc::clone(cx), signals: client.signaller(), began: cx.now() },
+            links: vec![client],
+            tasks: JoinSet::new(),
+            interrupted: CancellationToken::new(),
+            abandoned: CancellationToken::new(),
+        }
+    }
+
+    async fn run(&mut self, request: Request) -> Outcome {
+        require_member(&self.cx)?;
+        match request {
+            Request::Inspect { project, is_plan, options } => {
+                encode(self.inspect(&project, is_plan, &options).await?)
+            }
+            Request::TakeOver { request, directory, options, local, ready_within_ms } => {
+                let within = Duration::from_millis(ready_within_ms).min(24 * WORK_TIMEOUT);
+                encode(
+                    Box::pin(self.take_over(request, directory, &options, &local, within)).await?,
+                )
+            }
+            Request::RestorePoint(request) => encode(
+                Box::pin(flocker_releases::restore_point::requests::run(&self.cx, request)).await?,
+            ),
+            Request::Backup(request) => {
+                Arc::clone(&self.cx.backups).coordinate(self, request).await
+            }
+            Request::Lifecycle(request) => Box::pin(self.lifecycle(&request)).await,
+            Request::Copies(of) => encode(Box::pin(pairs::copies(&self.cx, &of)).await?),
+            Request::FromReplica(request) => Box::pin(self.replace_primary(request)).await,
+            Request::Rollback(request) => Box::pin(self.roll_back(request)).await,
+            Request::Import { volume, member, from, restart } => {
+                admission::volume(&self.cx, &volume).await?;
+                encode(self.import(&volume, member, from, restart).await?)
+            }
+            Request::Export { volume, member, snapshot, to } => {
+                encode(self.export(&volume, member, snapshot, to).await?)
+            }
+        }
+    }
+
+    async fn lifecycle(&self, request: &Lifecycle) -> Outcome {
+        let operation = unless(self.abandoned.clone(), lifecycle::begin(&self.cx, request)).await?;
+        let (steps, mut reported) = mpsc::channel(64);
+        let working = async {
+            let work = lifecycle::run(&self.cx, &operation, request, steps);
+            let result = unless(self.interrupted.clone(), work).await;
+            operation.end(result).await
+        };
+        let reporting = async {
+            while let Some(step) = reported.recv().await {
+                self.user.send(Signal::Step(step)).await;
+            }
+        };
+        encode(tokio::join!(working, reporting).0?)
+    }
+
+    /// Once it has begun, it runs to its end whatever becomes of the client.
+    async fn roll_back(&self, request: Rollback) -> Outcome {
+        let (steps, mut reported) = mpsc::channel(64);
+        let working = async move { project_rollback::run(&self.cx, request, &steps).await };
+        let reporting = async {
+            while let Some(step) = reported.recv().await {
+                self.user.send(Signal::Step(step)).await;
+            }
+        };
+        encode(tokio::join!(working, reporting).0?)
+    }
+
+    /// Once it has begun, it runs to its end whatever becomes of the client.
+    async fn replace_primary(&self, request: FromReplica) -> Outcome {
+        let (steps, mut reported) = mpsc::channel(64);
+        let working = async move { pairs::from_replica(&self.cx, request, &steps).await };
+        let reporting = async {
+            while let Some(step) = reported.recv().await {
+                self.user.send(Signal::Step(step)).await;
+            }
+        };
+        encode(tokio::join!(working, reporting).0?)
+    }
+
+    /// Opens another link to a node. The client has only one.
+    pub async fn open(&mut self, site: Site) -> Result<End, ApiError> {
+        let Site::Node(node) = site else { return Ok(CLIENT) };
+        self.links.push(connect(&self.cx, node, &mut self.tasks).await?);
+        Ok(self.links.len() - 1)
+    }
+
+    /// Relays a stream with a progress bar. `bar` has its text, and the bytes before it and in all.
+    async fn relay<S: DeserializeOwned, R: DeserializeOwned>(
+        &mut self,
+        (from, send): (End, Command),
+        (to, receive): (End, Command),
+        (text, before, total): (&str, u64, u64),
+    ) -> Result<(S, R), ApiError> {
+        let ends = self.links.get_disjoint_mut([from, to]);
+        let [from, to] = ends.map_err(|error| ApiError::internal(error.to_string()))?;
+        let (user, mut next) = (&self.user, self.cx.now());
+        let progress = |bytes: u64| {
+            if user.cx.now() >= next {
+                next = user.cx.now() + PROGRESS_INTERVAL;
+                let (text, done) = (text.to_owned(), before + bytes);
+                user.signals.offer(Signal::Bytes { text, done, total });
+            }
+        };
+        let (sent, received) = link::relay((from, send), (to, receive), progress).await?;
+        Ok((link::decode(Ok(sent))?, link::decode(Ok(received))?))
+    }
+
+    fn name_of(&self, site: Site) -> String {
+        match site {
+            Site::Client => "this machine".to_owned(),
+            Site::Node(node) => self.cx.name_of(node).to_string(),
+        }
+    }
+}
+
+pub async fn connect(
+    cx: &Arc<TransferContext>,
+    node: StoreId,
+    tasks: &mut JoinSet<()>,
+) -> Result<Link, ApiError> {
+    let name = cx.name_of(node);
+    if node == cx.me {
+        let (near, far) = Link::pair(name.as_str());
+        cx.tasks.spawn(Box::pin(endpoint::serve(Arc::clone(cx), far)));
+        return Ok(near);
+    }
+    let opened = timeout(ANSWER_TIMEOUT, cx.dialer.transfer(node)).await;
+    let stream = opened.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
+        ApiError::internal(format!("node {name} cannot be reached: {error}"))
+            .hint("see which nodes are up: flocker status")
+    })?;
+    let peer = format!("{name} (it needs release 0.3 or later)");
+    let is_old = lacks(cx, node, Capability::Transfers);
+    Ok(Link::over(stream, if is_old { &peer } else { name.as_str() }, tasks).0)
+}
+
+/// Runs one short command on a node.
+async fn ask_node<T: DeserializeOwned>(
+    cx: &Arc<TransferContext>,
+    node: StoreId,
+    command: Command,
+) -> Result<T, ApiError> {
+    let mut tasks = JoinSet::new();
+    connect(cx, node, &mut tasks).await?.ask(command, ANSWER_TIMEOUT).await
+}
+
+/// The node that is, or is about to become, a volume's master.
+pub fn master(cx: &Context, volume: VolumeId) -> Result<StoreId, ApiError> {
+    let master = cx.holds(volume).map(|_| cx.me).or_else(|| master_of(cx, volume));
+    master.filter(|master| cx.is_live(*master)).ok_or_else(|| {
+        ApiError::new(ErrorCode::Fenced, format!("volume {volume} currently has no master"))
+            .hint("see what it is waiting for: flocker status")
+    })
+}
+
+pub async fn unless<T>(
+    cancelled: CancellationToken,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let done = cancelled.run_until_cancelled(work).await;
+    done.unwrap_or_else(|| Err(ApiError::new(ErrorCode::Interrupted, "interrupted")))
+}
+
+/// What the user needs to know about a pass that has succeeded.
+fn shortcomings(place: &str, sent: Totals, written: Totals) -> Vec<String> {
+    let unstable = format!("{} file(s) of {place} changed while they were copied", sent.unstable);
+    let incomplete = format!(
+        "{} file(s) of {place} lack their owner or attributes, or are devices that were left out: \
+         that needs root and a file system that supports them",
+        written.incomplete
+    );
+    let all = [(sent.unstable, unstable), (written.incomplete, incomplete)];
+    all.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect()
+}

@@ -1,0 +1,4 @@
+//! The context's queries and operation records, on whole agents.
+
+mod operation;
+mod takeover;

@@ -1,0 +1,7 @@
+//! Moves, drains and rebalancing, on whole agents.
+
+mod migration;
+mod placement;
+mod prepare;
+mod relief;
+mod replace;

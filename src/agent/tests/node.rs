@@ -1,0 +1,4 @@
+//! A node's components, on whole agents.
+
+mod detour;
+mod role;

@@ -1,0 +1,14 @@
+//! Deployments, releases and restore points, on whole agents.
+
+mod isolation;
+mod node_checks;
+mod project_clones;
+mod project_images;
+mod projects;
+mod release;
+mod restore_point_pause;
+mod restore_points;
+mod revisions;
+mod run_definition;
+mod services;
+mod spec_diff;

@@ -1,0 +1,26 @@
+//! Tests of `flocker_releases::deployment::project_images` on whole agents.
+
+use crate::agent::wiring::testing::TestCluster;
+
+#[tokio::test]
+async fn a_new_service_without_its_image_is_planned_but_changes_nothing() {
+    let file = "services: {web: {image: web, volumes: [/data]}, db: {image: absent}}";
+    for status in [404, 500] {
+        let mut cluster = TestCluster::with_containers(1).await;
+        cluster.override_docker(0, move |head| head.contains("absent").then_some((status, "{}")));
+        cluster.try_up_as("test", file, |request| request.plan = true).await.expect("a plan");
+        let error = cluster.try_up(file).await.expect_err("refused");
+        assert!(error.message.contains("image 'absent'"), "{error}");
+        let view = cluster.nodes[0].cx.map_view();
+        assert_eq!(view.services().count() + view.volumes().count() + view.projects().count(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_peer_finds_the_volumes_of_an_image_that_this_node_cannot_get() {
+    let mut cluster = TestCluster::with_containers(2).await;
+    cluster.declare_image_volumes();
+    cluster.override_docker(0, |head| head.contains("/images/").then_some((500, "{}")));
+    cluster.up("services: {db: {image: 'db:volume'}}").await;
+    assert!(cluster.nodes[0].service("db").volume.is_some());
+}

@@ -1,0 +1,12 @@
+//! The controller of services, on whole agents.
+
+mod docker_stops;
+mod gate;
+mod images;
+mod local_data;
+mod mirrors;
+mod monitor;
+mod resizing;
+mod stateless_executor;
+mod turns;
+mod updates;

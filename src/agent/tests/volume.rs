@@ -1,0 +1,9 @@
+//! The controller of volumes, on whole agents.
+
+mod controller;
+mod controller_selection;
+mod eligibility;
+mod executor;
+mod log_directory;
+mod one_off;
+mod pending_edits_starts;
