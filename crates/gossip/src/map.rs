@@ -39,6 +39,7 @@ pub mod free_space;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 pub mod key;
+mod memo;
 mod outbox;
 pub mod pending;
 pub mod quarantine;

@@ -25,6 +25,7 @@ const STATES: [(&str, ImageState); 4] = [
 ];
 
 /// What a node says of one image.
+#[derive(Clone)]
 pub struct ImageReport {
     pub state: ImageState,
     pub image: String,

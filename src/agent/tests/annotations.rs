@@ -37,6 +37,28 @@ fn keys_and_values_keep_their_stored_form() {
 }
 
 #[tokio::test]
+async fn each_state_of_the_map_gives_its_own_decoded_values() {
+    let cluster = TestCluster::without_controllers(1).await;
+    let map = &cluster.nodes[0].cx.map;
+    let volumes = [1, 2].map(|byte| VolumeId::from_bytes([byte; 16]));
+    let store = |volume, backup: &str| {
+        map.edit_annotated(&[], &[BACKUP_RESTORE.set(&volume, &Some(backup.to_owned()))]).unwrap();
+        map.view()
+    };
+    let read = |view| volumes.map(|volume| BACKUP_RESTORE.readable(view, &volume).flatten());
+    let text = |backup: &str| Some(backup.to_owned());
+
+    store(volumes[1], "other");
+    let first = store(volumes[0], "first");
+    assert_eq!(read(&first), [text("first"), text("other")]);
+    let second = store(volumes[0], "second");
+    let listed = Vec::from_iter(BACKUP_RESTORE.all(&second).map(|(_, backup)| backup));
+    assert_eq!(listed, [text("second"), text("other")]);
+    assert_eq!(read(&second), [text("second"), text("other")]);
+    assert_eq!(read(&first), [text("first"), text("other")]);
+}
+
+#[tokio::test]
 async fn unreadable_values_are_problems_and_do_not_become_defaults() {
     const FILE: &str = "services: {app: {image: app, volumes: [/data]}}";
     let cluster = TestCluster::with_containers(1).await;

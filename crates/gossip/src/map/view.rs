@@ -10,6 +10,7 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use super::annotation;
 use super::conflict::{Alarm, Conflict};
 use super::key::{Kind, RecordKey};
+use super::memo::Memo;
 use super::pending::Pending;
 use super::quarantine::{MAX_QUARANTINED, Quarantined};
 use super::record::{FieldId, Intent, IntentState, Record, Tombstone};
@@ -79,6 +80,7 @@ pub struct MapView {
     alarms: Vec<Arc<Alarm>>,
     root: Hash,
     records: u64,
+    memo: Memo,
 }
 
 macro_rules! listing {
@@ -144,6 +146,16 @@ impl MapView {
     pub fn annotations(&self, prefix: String) -> impl Iterator<Item = (&str, &[u8])> {
         let from = self.annotations.range(prefix.clone()..);
         from.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, value.as_slice())))
+    }
+
+    /// What `derive` returns, computed once for each key and state of the map. It must depend only on this view and
+    /// on the key. Keys of different types never meet, so each caller should have a type of its own.
+    pub fn memoized<K, V>(&self, key: K, derive: impl FnOnce() -> V) -> V
+    where
+        K: Eq + std::hash::Hash + Send + 'static,
+        V: Clone + Send + 'static,
+    {
+        self.memo.get_or_derive(key, derive)
     }
 
     /// What an operator has set on this node for placement.

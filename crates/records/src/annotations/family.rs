@@ -1,4 +1,6 @@
 //! Typed access to the annotations under one prefix. Pure.
+//!
+//! A JSON value is parsed once for each state of the map, when it is first read.
 
 use std::marker::PhantomData;
 use std::net::IpAddr;
@@ -18,7 +20,7 @@ pub struct Family<K, V> {
     key: PhantomData<K>,
 }
 
-impl<K: Key, V> Family<K, V> {
+impl<K: Key, V: Clone + Send + 'static> Family<K, V> {
     pub const fn new(prefix: &'static str, codec: Codec<V>, effect: &'static str) -> Self {
         Self { prefix, codec, effect, key: PhantomData }
     }
@@ -39,7 +41,8 @@ impl<K: Key, V> Family<K, V> {
             subject: format!("the record {}", path.escape_debug()),
             effect: self.effect,
         };
-        view.annotation(&path).map(|bytes| (self.codec.decode)(bytes).ok_or_else(error)).transpose()
+        let decode = |bytes| self.codec.read(view, || path.clone(), bytes).ok_or_else(error);
+        view.annotation(&path).map(decode).transpose()
     }
 
     /// For callers that may treat an unreadable value as absent. Status reports it.
@@ -66,8 +69,10 @@ impl<K: Key, V> Family<K, V> {
 
     /// The readable entries.
     pub fn all(&self, view: &MapView) -> impl Iterator<Item = (K, V)> {
-        view.annotations(self.prefix.to_owned())
-            .filter_map(|(key, bytes)| Some((K::parse(key)?, (self.codec.decode)(bytes)?)))
+        view.annotations(self.prefix.to_owned()).filter_map(|(key, bytes)| {
+            let path = || format!("{}{key}", self.prefix);
+            Some((K::parse(key)?, self.codec.read(view, path, bytes)?))
+        })
     }
 
     pub fn unreadable(&self, view: &MapView) -> impl Iterator<Item = Unreadable> {
@@ -89,32 +94,53 @@ impl<K: Key, V> Family<K, V> {
     }
 }
 
-impl<A: Key, B: Key, V> Family<(A, B), V> {
+impl<A: Key, B: Key, V: Clone + Send + 'static> Family<(A, B), V> {
     /// The entries whose key begins with `first`. An unreadable value is `None`.
     pub fn under<'a>(
         &self,
         view: &'a MapView,
         first: &A,
     ) -> impl Iterator<Item = (B, Option<V>)> + use<'a, A, B, V> {
-        let decode = self.codec.decode;
-        view.annotations(format!("{}{}/", self.prefix, first.text()))
-            .filter_map(move |(key, bytes)| Some((B::parse(key)?, decode(bytes))))
+        let codec = Codec { ..self.codec };
+        let prefix = format!("{}{}/", self.prefix, first.text());
+        view.annotations(prefix.clone()).filter_map(move |(key, bytes)| {
+            Some((B::parse(key)?, codec.read(view, || format!("{prefix}{key}"), bytes)))
+        })
     }
 }
 
 pub struct Codec<V> {
     encode: fn(&V) -> Vec<u8>,
     decode: fn(&[u8]) -> Option<V>,
+    /// Whether decoding costs more than a lookup and a clone.
+    is_memoized: bool,
+}
+
+/// The key of a decoded annotation in a view's memo.
+#[derive(PartialEq, Eq, Hash)]
+struct DecodedPath(String);
+
+impl<V: Clone + Send + 'static> Codec<V> {
+    /// Decodes the `bytes` that the view has at `path`.
+    fn read(&self, view: &MapView, path: impl FnOnce() -> String, bytes: &[u8]) -> Option<V> {
+        if self.is_memoized {
+            view.memoized(DecodedPath(path()), || (self.decode)(bytes))
+        } else {
+            (self.decode)(bytes)
+        }
+    }
 }
 
 impl<V: Serialize + DeserializeOwned> Codec<V> {
     pub const JSON: Self = Self {
         encode: |value| serde_json::to_vec(value).expect("its maps have text keys"),
         decode: |bytes| serde_json::from_slice(bytes).ok(),
+        is_memoized: true,
     };
     pub const POSTCARD: Self = Self {
         encode: |value| postcard::to_stdvec(value).expect("its length is known"),
         decode: |bytes| postcard::from_bytes(bytes).ok(),
+        is_memoized: false,
     };
 }
 
@@ -122,6 +148,7 @@ impl<V: ToString + FromStr> Codec<V> {
     pub const TEXT: Self = Self {
         encode: |value| value.to_string().into_bytes(),
         decode: |bytes| String::from_utf8_lossy(bytes).parse().ok(),
+        is_memoized: false,
     };
 }
 
@@ -129,6 +156,7 @@ impl<V: AsRef<[u8]> + TryFrom<Vec<u8>>> Codec<V> {
     pub const BYTES: Self = Self {
         encode: |value| value.as_ref().to_vec(),
         decode: |bytes| bytes.to_vec().try_into().ok(),
+        is_memoized: false,
     };
 }
 

@@ -216,9 +216,15 @@ fn headers(view: &MapView, project: &Name) -> Vec<Release> {
 
 /// The releases whose parts have all arrived, the current one first.
 pub fn whole(view: &MapView, project: &Name) -> Vec<Release> {
-    let mut all = headers(view, project);
-    all.retain(|release| release.bytes(view, project).is_some());
-    all
+    #[derive(PartialEq, Eq, Hash)]
+    struct WholeReleases(Name);
+
+    // Each state of the map has its checksums verified once.
+    view.memoized(WholeReleases(project.clone()), || {
+        let mut all = headers(view, project);
+        all.retain(|release| release.bytes(view, project).is_some());
+        all
+    })
 }
 
 /// The history: the newest releases, and those that a restore point or a rollback needs.
