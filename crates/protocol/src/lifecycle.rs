@@ -1,16 +1,20 @@
-//! The request and the plan of `flocker start`, `stop` and `restart`. Pure.
+//! The order in which services start, stop and restart, for the agent and the command line alike.
+//!
+//! A plan is a list of [`Batch`]es, each of which must end before the next begins. The caller supplies the change
+//! to a service and the wait for it, so this module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use flocker_api::ServiceState;
+use flocker_api::{ApiError, ServiceState};
 use flocker_base::Name;
+use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use crate::session::Definition;
 
 /// The services that are changed at a time: half of the requests that an agent accepts.
-pub const MAX_REQUESTS: usize = 16;
+const MAX_REQUESTS: usize = 16;
 
 pub type Definitions = BTreeMap<Name, Definition>;
 
@@ -46,6 +50,17 @@ impl Verb {
 pub struct Batch {
     pub verb: Verb,
     pub services: Vec<Name>,
+}
+
+impl Batch {
+    /// Runs `change` for each service, several at a time. A failure is returned once all changes have ended.
+    pub async fn apply<F>(&self, change: impl FnMut(Name) -> F) -> Result<(), ApiError>
+    where
+        F: Future<Output = Result<(), ApiError>>,
+    {
+        let changes = stream::iter(self.services.clone()).map(change);
+        changes.buffer_unordered(MAX_REQUESTS).collect::<Vec<_>>().await.into_iter().collect()
+    }
 }
 
 impl fmt::Display for Batch {
@@ -92,11 +107,27 @@ pub fn plan(
     batches
 }
 
+/// The batches of exactly these services, whatever their state. Other services only influence the order.
+pub fn plan_exactly(verb: Verb, all: &Definitions, services: &[Name]) -> Vec<Batch> {
+    let batch = |mut layer: Vec<Name>| {
+        layer.retain(|name| services.contains(name) && all.contains_key(name));
+        (!layer.is_empty()).then_some(Batch { verb, services: layer })
+    };
+    layers(all, services.to_vec(), verb).into_iter().filter_map(batch).collect()
+}
+
+/// These services and all that they depend on, in the order of a start.
+pub fn with_dependencies(all: &Definitions, services: Vec<Name>) -> Vec<Name> {
+    layers(all, services, Verb::Start).concat()
+}
+
 /// These services and their dependencies, each in a later layer than those that it depends on.
 /// For a stop the order is reversed.
-pub fn layers(all: &Definitions, mut pending: Vec<Name>, verb: Verb) -> Vec<Vec<Name>> {
-    let needs = |name: &Name| all.get(name).map(|own| own.depends_on.clone()).unwrap_or_default();
-    let (mut left, mut layers) = (BTreeSet::new(), Vec::new());
+fn layers(all: &Definitions, mut pending: Vec<Name>, verb: Verb) -> Vec<Vec<Name>> {
+    let needs =
+        |name: &Name| all.get(name).map(|service| service.depends_on.clone()).unwrap_or_default();
+    let mut left = BTreeSet::new();
+    let mut layers = Vec::new();
     while let Some(name) = pending.pop() {
         if left.insert(name.clone()) {
             pending.extend(needs(&name));
@@ -120,15 +151,47 @@ pub fn layers(all: &Definitions, mut pending: Vec<Name>, verb: Verb) -> Vec<Vec<
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    fn names(letters: &str) -> Vec<Name> {
+        letters.chars().map(|letter| Name::new(letter).unwrap()).collect()
+    }
+
+    /// `c` needs `b`, which needs `a`. `d` and `e` need each other.
+    fn definitions() -> Definitions {
+        let needs = ["", "a", "ab", "e", "da"]
+            .map(|text| Definition { depends_on: names(text), ..Definition::default() });
+        names("abcde").into_iter().zip(needs).collect()
+    }
 
     #[test]
     fn dependencies_come_first_and_a_cycle_comes_last() {
-        let names = |text: &str| Vec::from_iter(text.chars().map(|one| Name::new(one).unwrap()));
-        let needs = ["", "a", "ab", "e", "da"]
-            .map(|text| Definition { depends_on: names(text), ..Definition::default() });
-        let all = names("abcde").into_iter().zip(needs).collect();
+        let all = definitions();
         assert_eq!(layers(&all, names("c"), Verb::Start), ["a", "b", "c"].map(names));
         assert_eq!(layers(&all, names("d"), Verb::Stop), ["de", "a"].map(names));
+    }
+
+    #[test]
+    fn an_exact_plan_leaves_out_dependencies_and_unknown_services() {
+        let batches = plan_exactly(Verb::Stop, &definitions(), &names("acz"));
+        assert_eq!(Vec::from_iter(batches.iter().map(Batch::to_string)), ["stop c", "stop a"]);
+    }
+
+    #[tokio::test]
+    async fn a_failure_does_not_cut_its_batch_short() {
+        let batch = Batch { verb: Verb::Start, services: names("abcdefghijklmnopqrstuvwxyz") };
+        let ended = &Cell::new(0);
+        let change = |service: Name| async move {
+            if service.as_str() == "a" {
+                return Err(ApiError::internal("a has failed"));
+            }
+            tokio::task::yield_now().await;
+            ended.set(ended.get() + 1);
+            Ok(())
+        };
+        assert_eq!(batch.apply(change).await.unwrap_err().message, "a has failed");
+        assert_eq!(ended.get(), 25);
     }
 }

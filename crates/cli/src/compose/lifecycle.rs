@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flocker_api::{ApiError, DownRequest, ErrorCode};
 use flocker_base::Name;
 use flocker_protocol::control::{Change, NodeTask, STOP_TIMEOUT_LEASE};
-use flocker_protocol::lifecycle::{Verb, layers};
+use flocker_protocol::lifecycle::{Verb, with_dependencies};
 use flocker_protocol::session::Inventory;
 use futures_util::future::LocalBoxFuture;
 
@@ -34,8 +34,9 @@ pub(super) async fn run(compose: &Compose, command: Lifecycle) -> Result<(), End
     }
     match command {
         Lifecycle::Start { wait, services } => {
-            let (all, began) = (project.survey(false).await?.definitions, Began::now());
-            let mut chosen = layers(&all, project.select(&services)?, Verb::Start).concat();
+            let all = project.survey(false).await?.definitions;
+            let began = Began::now();
+            let mut chosen = with_dependencies(&all, project.select(&services)?);
             chosen.retain(|name| all.get(name).is_some_and(|own| !own.on_demand));
             let present = project.services.iter().filter(|own| chosen.contains(&own.name));
             if chosen.is_empty()

@@ -8,7 +8,7 @@ use flocker_base::clock::millis;
 use flocker_base::{BootTime, Clock as _, Name, SystemClock, WallTime};
 use flocker_model::Condition;
 use flocker_protocol::control::Change;
-use flocker_protocol::lifecycle::{Verb, layers};
+use flocker_protocol::lifecycle::{Batch, Verb, plan_exactly};
 use flocker_protocol::session::{Container, Inventory};
 
 use super::args::Wait;
@@ -92,15 +92,15 @@ impl Project<'_> {
         began: Began,
     ) -> Result<(), ApiError> {
         let all = self.survey(false).await?.definitions;
-        for mut layer in layers(&all, services.to_vec(), Verb::Start) {
-            layer.retain(|name| services.contains(name) && all.contains_key(name));
+        for Batch { services: layer, .. } in plan_exactly(Verb::Start, &all, services) {
             let mut conditions: Vec<_> =
                 layer.iter().flat_map(|name| all[name].conditions.clone()).collect();
             conditions.retain(|(other, _)| services.contains(other) && !layer.contains(other));
             self.until(conditions, began).await?;
             for change in [Change::Resume, Change::Start, Change::Restart] {
-                let names =
-                    self.names(|own| layer.contains(&own.name) && change_of(&own.name) == change);
+                let names = self.names(|service| {
+                    layer.contains(&service.name) && change_of(&service.name) == change
+                });
                 self.change(&names, change).await?;
             }
             let mut alone = layer.clone();

@@ -13,13 +13,12 @@ use flocker_base::Name;
 use flocker_gossip::map::{Amendment, MapView};
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
-use flocker_protocol::lifecycle::{self, Batch, Definitions, Lifecycle, MAX_REQUESTS, Verb};
+use flocker_protocol::lifecycle::{self, Batch, Definitions, Lifecycle, Verb};
 use flocker_protocol::session::Definition;
 use flocker_records::docker_stops::is_marked;
 use flocker_records::lifecycle::{Phase, named, schedule};
 use flocker_releases_core::definitions::owns;
 use flocker_releases_core::origins;
-use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
 use crate::services;
@@ -67,13 +66,11 @@ pub async fn set_stopped(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
     let verb = if stopped { Verb::Stop } else { Verb::Start };
-    let all = definitions(cx, |_| true);
-    for mut layer in lifecycle::layers(&all, services.to_vec(), verb) {
-        layer.retain(|name| services.contains(name) && all.contains_key(name));
-        for name in &layer {
+    for batch in lifecycle::plan_exactly(verb, &definitions(cx, |_| true), services) {
+        for name in &batch.services {
             mark(cx, name, stopped).await?;
         }
-        apply(cx, &Batch { verb, services: layer }, progress).await?;
+        apply(cx, &batch, progress).await?;
     }
     Ok(())
 }
@@ -114,15 +111,16 @@ fn definitions(cx: &Context, is_included: impl Fn(&ServiceSpec) -> bool) -> Defi
     included.map(|spec| (spec.name.clone(), define(spec))).collect()
 }
 
-/// Also for the services that seem to run, and for their dependencies.
+/// Cancels the pending stops of the chosen services and their dependencies, even of those that seem to run.
 async fn cancel_stops(cx: &Context, request: &Lifecycle) -> Result<(), ApiError> {
-    let (all, view) = (of_project(cx, request)?, cx.map_view());
+    let all = of_project(cx, request)?;
+    let view = cx.map_view();
     let chosen = if request.services.is_empty() {
         all.keys().cloned().collect()
     } else {
         request.services.clone()
     };
-    let names = lifecycle::layers(&all, chosen, Verb::Start).concat();
+    let names = lifecycle::with_dependencies(&all, chosen);
     let services: Vec<_> =
         names.iter().filter_map(|name| Some(view.service_named(name)?.spec.clone())).collect();
     pending_edits::starts::cancel_stops(cx, &services).await
@@ -221,6 +219,5 @@ async fn apply(
             }
         }
     };
-    let changes = stream::iter(batch.services.clone()).map(change).buffer_unordered(MAX_REQUESTS);
-    changes.collect::<Vec<_>>().await.into_iter().collect()
+    batch.apply(change).await
 }

@@ -1,13 +1,12 @@
-//! `flocker start`, `stop` and `restart`. The agent drives them, unless it is too old for that.
+//! `flocker start`, `stop` and `restart`. The agent drives them, except that of release 0.3.0 or earlier.
 
 use flocker_api::{ApiError, ServiceChanged, ServiceReply, ServiceRequest, ServiceState};
 use flocker_base::Name;
 use flocker_base::clock::millis;
 pub(super) use flocker_protocol::lifecycle::Verb;
-use flocker_protocol::lifecycle::{Batch, Definitions, Lifecycle, MAX_REQUESTS, plan};
+use flocker_protocol::lifecycle::{Batch, Definitions, Lifecycle, plan};
 use flocker_protocol::machine::Grant;
 use flocker_protocol::messages::{Request, UNKNOWN_REQUEST};
-use futures_util::{StreamExt as _, stream};
 
 use super::session::inspect;
 use super::{names_of, selected};
@@ -64,17 +63,16 @@ pub(super) async fn start_dependencies(
 async fn send(context: &Context, batches: Vec<Batch>) -> Result<Vec<Name>, Ended> {
     let client = &context.client(SETTLING);
     let steps = &context.steps();
-    for Batch { verb, services } in &batches {
-        let replies = stream::iter(services.clone()).map(|service| async move {
-            let request = match verb {
+    for batch in &batches {
+        let changes = batch.apply(|service| async move {
+            let request = match batch.verb {
                 Verb::Start => ServiceRequest::Start { service },
                 Verb::Stop => ServiceRequest::Stop { service },
                 Verb::Restart => ServiceRequest::Restart { service },
             };
             client.service(&request, steps).await.map(drop)
         });
-        let replies = replies.buffer_unordered(MAX_REQUESTS).collect::<Vec<_>>();
-        unless_interrupted::<()>(async { replies.await.into_iter().collect() }, MAY_GO_ON).await?;
+        unless_interrupted(changes, MAY_GO_ON).await?;
     }
     Ok(batches.into_iter().flat_map(|batch| batch.services).collect())
 }
