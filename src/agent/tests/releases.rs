@@ -12,3 +12,4 @@ mod revisions;
 mod run_definition;
 mod services;
 mod spec_diff;
+mod standalone;

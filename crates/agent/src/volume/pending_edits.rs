@@ -73,7 +73,16 @@ pub async fn amend_service(
     service: &ServiceSpec,
     amendment: Amendment,
 ) -> Result<Outcome, ApiError> {
-    if let Some(volume) = service.volume_id() {
+    amend_or_queue(cx, service.volume_id(), amendment).await
+}
+
+/// As [`amend_now`], but an edit that cannot reach the master is queued.
+pub async fn amend_or_queue(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    amendment: Amendment,
+) -> Result<Outcome, ApiError> {
+    if let Some(volume) = volume {
         return amend(cx, volume, amendment).await;
     }
     match make(cx, amendment) {

@@ -1,5 +1,5 @@
 //! Deploys and removes services. A project changes through a [`release`], which [`converge`] applies; this
-//! file writes the services that belong to no project.
+//! file deploys the services that belong to no project. Both change volumes and services through `writer`.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use flocker_agent::context::Context;
 use flocker_agent::context::operation::Operation;
 use flocker_agent::secrets;
 use flocker_agent::state::operation_records::{Kind, Subject};
-use flocker_agent::volume::pending_edits::{self, Outcome, waits};
+use flocker_agent::volume::pending_edits::{self, Outcome};
 use flocker_api::{ApiError, DeployReply, ErrorCode, Removed};
 use flocker_base::{Name, ServiceId};
-use flocker_gossip::map::{Amendment, Edit, MapView};
+use flocker_gossip::map::{Amendment, Edit};
 use flocker_gossip::model::{RouteKey, ServiceSpec};
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::{self, Existing};
@@ -39,10 +39,12 @@ pub mod rules;
 pub mod run_definition;
 pub mod secret_updates;
 pub mod waiting;
+mod writer;
 
 use crate::context::ReleaseContext;
-use crate::{reruns, revisions, services};
+use crate::{revisions, services};
 use rules::{RuleChange, Rules};
+use writer::{Mode, Writer};
 
 /// Continues a deployment, removal or rollback of a project whose agent has died.
 pub async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
@@ -72,49 +74,22 @@ async fn apply(
     for shortfall in &plan.shortfalls {
         tracing::warn!("{shortfall}");
     }
-    // Volumes first: a service whose volume is not known would have nowhere to run.
-    let mut here = Vec::new();
     let view = cx.map_view();
-    let mut warnings = plan.shortfalls;
+    let mut writer = Writer::new(cx, Mode::Standalone);
     for volume in plan.volumes {
         match view.volume(&volume.id) {
             Some(seen) => {
-                let amendment = Amendment::to(seen, &volume);
-                let outcome = pending_edits::amend(cx, volume.id, amendment).await?;
-                warnings.extend(waits(outcome, &format!("volume {}", volume.name)));
+                writer.amend_volume(&volume.name, Amendment::to(seen, &volume), &volume).await?;
             }
-            None => here.push(Edit::PutVolume(volume)),
+            None => writer.local.push(Edit::PutVolume(volume)),
         }
     }
-    let changes_volume = |new: &ServiceSpec| {
-        view.service(&new.id).is_some_and(|old| old.spec.volume_id() != new.volume_id())
-    };
-    if !here.is_empty() && plan.services.iter().any(changes_volume) {
-        cx.map.edit(std::mem::take(&mut here)).map_err(|e| ApiError::internal(e.to_string()))?;
-    }
-    plan.services.iter().for_each(|it| reruns::keep_running(cx, &view, it));
-    for service in plan.services {
-        match view.service(&service.id) {
-            Some(seen) => {
-                let amendment = Amendment::to(seen, &service);
-                let outcome = pending_edits::amend_service(cx, &seen.spec, amendment).await?;
-                if outcome == Outcome::Made {
-                    let is_so = |map: &MapView| {
-                        map.service(&service.id).is_none_or(|it| it.spec == service)
-                    };
-                    cx.until_map(is_so).await;
-                }
-                warnings.extend(waits(outcome, &format!("service {}", service.name)));
-            }
-            None => here.push(Edit::PutService(service)),
-        }
-    }
+    writer.write_services(&view, &plan.services).await?;
     let replaced = view.routes().filter(|route| route_rules::is_removed(&changes, &route.spec));
-    here.extend(replaced.map(|route| Edit::DeleteRoute(route.key.clone())));
-    here.extend(plan.routes.into_iter().map(Edit::PutRoute));
-    if !here.is_empty() {
-        cx.map.edit(here).map_err(|e| ApiError::internal(e.to_string()))?;
-    }
+    writer.local.extend(replaced.map(|route| Edit::DeleteRoute(route.key.clone())));
+    writer.local.extend(plan.routes.into_iter().map(Edit::PutRoute));
+    writer.commit()?;
+    let mut warnings = [plan.shortfalls, writer.warnings].concat();
     for member in plan.surplus {
         warnings.push(shrink(cx, &member).await?);
     }

@@ -4,30 +4,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flocker_agent::context::Context;
-use flocker_agent::context::barrier::catch_up;
 use flocker_agent::secrets;
 use flocker_agent::service::resizing;
-use flocker_agent::volume::pending_edits;
 use flocker_api::ApiError;
-use flocker_base::{Name, VolumeId};
+use flocker_base::Name;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{
-    ProjectSpec, RevisionSnapshot, RouteSpec, SecretSpec, ServiceProgress, ServiceSpec, Update,
-    VolumeSpec,
+    ProjectSpec, RouteSpec, SecretSpec, ServiceProgress, ServiceSpec, VolumeSpec,
 };
 use flocker_plan::deploy::order_by_dependencies;
 use flocker_plan::deploy::project::unit;
-use flocker_records::lifecycle::{self, revision};
+use flocker_records::lifecycle::revision;
 use flocker_records::{groups, updates};
 use flocker_releases_core::definitions::{Secret, Service, essence};
 use flocker_releases_core::passes::{Left, Work};
 use flocker_releases_core::target::Target;
 
-use super::super::{forget_traces, projects, secret_updates};
-use crate::reruns;
-
-const MAX_REASON_CHARS: usize = 500;
+use super::super::writer::{Mode, Record, Writer};
+use super::super::{projects, secret_updates};
 
 /// Returns what it could not write.
 pub(super) async fn run(
@@ -36,9 +31,10 @@ pub(super) async fn run(
     work: &Work,
     is_author: bool,
 ) -> Result<Option<Left>, ApiError> {
-    let mut pass = Pass { cx, target, work, is_author, left: None };
+    let mode = if target.body.has_new_data { Mode::ReleaseWithNewData } else { Mode::Release };
+    let mut pass = Pass { cx, target, work, is_author, writer: Writer::new(cx, mode) };
     Box::pin(pass.run()).await?;
-    Ok(pass.left)
+    Ok(pass.writer.left)
 }
 
 struct Pass<'a> {
@@ -46,7 +42,7 @@ struct Pass<'a> {
     target: &'a Target,
     work: &'a Work,
     is_author: bool,
-    left: Option<Left>,
+    writer: Writer<'a>,
 }
 
 impl Pass<'_> {
@@ -62,15 +58,18 @@ impl Pass<'_> {
             .surplus(&self.cx.map_view())
             .into_iter()
             .partition(|service| wanted.services.contains_key(&service.name));
-        self.remove(&twins).await?;
+        for twin in &twins {
+            self.writer.remove(twin).await?;
+        }
         let services = self.services();
         if is_first {
             // A new secret begins an update, which the new policy must judge.
             self.write_policies()?;
             self.write_secrets(&services).await?;
         }
-        let created = self.amend_volumes().await;
-        self.write_services(created, &services).await?;
+        self.write_volumes().await?;
+        self.writer.write_services(&self.cx.map_view(), &services).await?;
+        self.writer.commit()?;
         self.remove_orphans(orphans).await?;
         self.write_routes()?;
         let view = self.cx.map_view();
@@ -81,27 +80,6 @@ impl Pass<'_> {
             self.write_project(record, false).await?;
         }
         if self.work.is_contested { self.settle_conflicts() } else { Ok(()) }
-    }
-
-    fn postpone(&mut self, kind: &str, name: &Name, why: &str) -> &mut Left {
-        self.left.get_or_insert_with(|| Left {
-            reason: format!("{kind} {name}: {why}").chars().take(MAX_REASON_CHARS).collect(),
-            ..Left::default()
-        })
-    }
-
-    fn postpone_service(&mut self, name: &Name, volume: Option<VolumeId>, why: &str) {
-        let left = self.postpone("service", name, why);
-        left.services.insert(name.clone());
-        left.volumes.extend(volume);
-    }
-
-    /// A master that has failed once is not asked again in this pass.
-    async fn amend(&self, volume: Option<VolumeId>, amendment: Amendment) -> Result<(), String> {
-        if self.left.as_ref().zip(volume).is_some_and(|(left, id)| left.volumes.contains(&id)) {
-            return Err("an earlier edit of its volume is waiting".to_owned());
-        }
-        pending_edits::amend_now(self.cx, volume, amendment).await
     }
 
     /// A service stays in the record for as long as it exists.
@@ -128,16 +106,6 @@ impl Pass<'_> {
         projects::write(self.cx, &record, history).await
     }
 
-    async fn remove(&mut self, services: &[ServiceSpec]) -> Result<(), ApiError> {
-        for service in services {
-            match self.amend(service.volume_id(), Amendment::deletion(service)).await {
-                Ok(()) => forget_traces(self.cx, service.id).await?,
-                Err(why) => self.postpone_service(&service.name, service.volume_id(), &why),
-            }
-        }
-        Ok(())
-    }
-
     /// Keeps the members that the majority of their ensemble still needs.
     async fn remove_orphans(&mut self, mut orphans: Vec<ServiceSpec>) -> Result<(), ApiError> {
         // Members leave in this order, so that one pass can remove several.
@@ -149,9 +117,9 @@ impl Pass<'_> {
                     "it leaves once the other members are healthy and up to date \
                      (to risk an outage instead: flocker service rm /{name})"
                 );
-                self.postpone_service(name, orphan.volume_id(), &why);
+                self.writer.postpone(Record::Service(name, orphan.volume_id()), &why);
             } else {
-                self.remove(std::slice::from_ref(orphan)).await?;
+                self.writer.remove(orphan).await?;
             }
         }
         Ok(())
@@ -230,8 +198,8 @@ impl Pass<'_> {
         secrets::write(self.cx, edits)
     }
 
-    /// Changes the existing volumes, and returns the edits that create the others.
-    async fn amend_volumes(&mut self) -> Vec<Edit> {
+    /// Changes the existing volumes. New ones are committed with their services.
+    async fn write_volumes(&mut self) -> Result<(), ApiError> {
         let Target { body, strays, .. } = self.target;
         let wanted = &body.definitions;
         let view = self.cx.map_view();
@@ -241,20 +209,19 @@ impl Pass<'_> {
             if wanted.volumes.contains_key(&old.name)
                 && let Ok(name) = Name::new(format!("{:.40}-{}", old.name.as_str(), old.id.short()))
             {
-                self.amend_volume(&old, &VolumeSpec { name, ..old.clone() }).await;
+                self.amend_volume(&old, &VolumeSpec { name, ..old.clone() }).await?;
             }
         }
-        let mut created = Vec::new();
         for volume in wanted.volumes.values() {
             if !self.work.has_volume(volume.id) || view.is_volume_deleted(&volume.id) {
                 continue;
             }
             let Some(old) = view.volume(&volume.id).map(|listed| listed.written()) else {
                 if self.cx.map_view().volume_named(&volume.name).is_some() {
-                    let left = self.postpone("volume", &volume.name, "its name is in use");
-                    left.volumes.insert(volume.id);
+                    self.writer
+                        .postpone(Record::Volume(&volume.name, volume.id), "its name is in use");
                 } else {
-                    created.push(Edit::PutVolume(volume.clone()));
+                    self.writer.local.push(Edit::PutVolume(volume.clone()));
                 }
                 continue;
             };
@@ -266,101 +233,14 @@ impl Pass<'_> {
                 new.policy.trash = None;
             }
             if new != old {
-                self.amend_volume(&old, &new).await;
+                self.amend_volume(&old, &new).await?;
             }
-        }
-        created
-    }
-
-    async fn amend_volume(&mut self, old: &VolumeSpec, new: &VolumeSpec) {
-        let is_made = |map: &MapView| map.volume(&new.id).is_none_or(|own| own.written() == *new);
-        match self.amend(Some(old.id), Amendment::change(old, new)).await {
-            Ok(()) => self.cx.until_map(is_made).await,
-            Err(why) => drop(self.postpone("volume", &old.name, &why).volumes.insert(old.id)),
-        }
-    }
-
-    /// New services are written last, and if possible together with their volumes.
-    async fn write_services(
-        &mut self,
-        mut created: Vec<Edit>,
-        services: &[ServiceSpec],
-    ) -> Result<(), ApiError> {
-        let view = self.cx.map_view();
-        for new in services {
-            let Some(old) = view.service(&new.id).map(|listed| listed.written()) else { continue };
-            if old.volume_id() != new.volume_id() {
-                secrets::write(self.cx, std::mem::take(&mut created))?;
-            }
-            if old != *new && !self.target.body.has_new_data {
-                reruns::keep_running(self.cx, &view, new);
-            }
-        }
-        let mut waiting = BTreeSet::new();
-        for new in services {
-            let old = view.service(&new.id).map(|listed| listed.written());
-            if old.as_ref() == Some(new) {
-                continue;
-            }
-            if let Some(why) = self.obstacle(new, &waiting) {
-                self.postpone_service(&new.name, None, why);
-                waiting.insert(unit(new));
-            } else if let Some(old) = old {
-                if let Err(why) = self.update(&old, new).await {
-                    self.postpone_service(&new.name, old.volume_id(), &why);
-                    waiting.insert(unit(new));
-                }
-            } else {
-                created.push(Edit::PutService(new.clone()));
-            }
-        }
-        secrets::write(self.cx, created)
-    }
-
-    fn obstacle(&self, new: &ServiceSpec, waiting: &BTreeSet<&Name>) -> Option<&'static str> {
-        let view = self.cx.map_view();
-        let is_unusable = |id: VolumeId| match view.volume(&id) {
-            Some(volume) => volume.policy.trash.is_some(),
-            None => {
-                view.is_volume_deleted(&id)
-                    || self.left.as_ref().is_some_and(|left| left.volumes.contains(&id))
-            }
-        };
-        if new.options().depends_on.iter().any(|other| waiting.contains(&other.service)) {
-            // It would take the result of an earlier migration for that of its own.
-            Some("a service that it depends on is waiting")
-        } else if new.volume_id().is_some_and(is_unusable) {
-            Some("its volume was removed; deploy again")
-        } else {
-            let is_new = view.service(&new.id).is_none();
-            (is_new && view.service_named(&new.name).is_some()).then_some("its name is in use")
-        }
-    }
-
-    async fn update(&self, old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
-        if !self.target.body.has_new_data {
-            return self.amend_service(old, new).await;
-        }
-        let stopped = ServiceSpec { stopped: old.stopped || new.stopped, ..new.clone() };
-        self.amend_service(old, &stopped).await?;
-        catch_up(self.cx).await;
-        let record = irreversible(&self.cx.map_view(), new);
-        self.cx
-            .map
-            .edit([Edit::PutProgress(Box::new(record))])
-            .map_err(|error| error.to_string())?;
-        catch_up(self.cx).await;
-        self.amend_service(&stopped, new).await
-    }
-
-    async fn amend_service(&self, old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
-        if old != new {
-            self.amend(old.volume_id(), Amendment::change(old, new)).await?;
-            let is_made =
-                |map: &MapView| map.service(&new.id).is_none_or(|own| own.written() == *new);
-            self.cx.until_map(is_made).await;
         }
         Ok(())
+    }
+
+    async fn amend_volume(&mut self, old: &VolumeSpec, new: &VolumeSpec) -> Result<(), ApiError> {
+        self.writer.amend_volume(&old.name, Amendment::change(old, new), new).await
     }
 
     fn write_routes(&self) -> Result<(), ApiError> {
@@ -397,7 +277,8 @@ impl Pass<'_> {
         let wanted = &self.target.body.definitions;
         let mut keys = BTreeSet::from([ProjectSpec::key_of(&wanted.project.name)]);
         for spec in wanted.specs() {
-            let waits = self.left.as_ref().is_some_and(|left| left.services.contains(&spec.name));
+            let waits =
+                self.writer.left.as_ref().is_some_and(|left| left.services.contains(&spec.name));
             keys.extend((!waits).then(|| ServiceSpec::key_of(&spec.id)));
         }
         for spec in wanted.volumes.values() {
@@ -417,23 +298,5 @@ impl Pass<'_> {
             .filter(|conflict| keys.contains(&conflict.key) && conflict.field_name() != "stopped")
             .map(|own| Edit::Settle { key: own.key.clone(), field: own.field, to: None });
         secrets::write(self.cx, edits.collect())
-    }
-}
-
-/// The record that keeps every other definition of a service from running on its replaced data.
-fn irreversible(view: &MapView, service: &ServiceSpec) -> ServiceProgress {
-    let ServiceProgress { update, mut history, fallback, .. } =
-        lifecycle::progress(view, service.id).into_owned();
-    for earlier in history.iter_mut().flatten() {
-        if earlier.snapshot == RevisionSnapshot::Due {
-            earlier.snapshot = RevisionSnapshot::None;
-        }
-    }
-    let fallback = fallback.filter(|(of, _)| *of == revision(service));
-    ServiceProgress {
-        update: update.map(|update| Update { reversible: false, ..update }),
-        history,
-        fallback: fallback.and(lifecycle::without_waiting(service).fallback),
-        ..ServiceProgress::new(service.id)
     }
 }
