@@ -41,11 +41,13 @@ pub mod nodes;
 pub mod operation;
 pub mod placement;
 pub mod primaries;
+pub mod progress;
 pub mod replicas;
 pub mod rpc_client;
 pub mod sessions;
 pub(crate) mod succession;
 pub mod takeover;
+mod waiting;
 
 use crate::names::Names;
 use crate::node::bundle_store::BundleStore;
@@ -76,9 +78,6 @@ use crate::state::turns::Turns;
 use crate::state::update_failures::UpdateFailures;
 use crate::state::verification::VerificationState;
 use crate::state::wakeups::Wake;
-
-/// How long a change made elsewhere may take to reach this node's map before nobody waits for it.
-const MAP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the controllers and all features share. A feature keeps its own state in its own crate.
 pub struct Context {
@@ -122,7 +121,7 @@ pub struct Context {
     pub removed: RemovedFlag,
     /// Wakes the reconcile loop.
     pub wake: Arc<Wake>,
-    /// Told after each pass of the reconcile loop, for those who wait for what it brings about.
+    /// Counts the passes of the reconcile loop. Wait for them with [`Self::local_changes`].
     pub reconciled: watch::Sender<u64>,
 }
 
@@ -371,71 +370,6 @@ impl Context {
     pub fn reopen(&self, volume: VolumeId) {
         self.elections().reopened(volume);
         self.wake.for_volume(volume);
-    }
-
-    /// Waits until the map has other nodes, and then a moment until it equals that of a peer.
-    pub async fn until_synchronised(&self) {
-        self.map.watch().wait_for(|view| view.nodes().count() > 1).await.map(drop).ok();
-        let is_equal = |view: &Arc<View>| {
-            let root = Some(self.map_view().root());
-            view.nodes.iter().any(|(store, peer)| *store != self.me && peer.map_root == root)
-        };
-        let mut members = self.members.clone();
-        let equal = async { members.wait_for(is_equal).await.map(drop) };
-        let _in_time = tokio::time::timeout(MAP_SYNC_TIMEOUT, equal).await;
-    }
-
-    /// Waits a moment for this node's map to say what someone is about to be told of another node's
-    /// doing: their next command may come here.
-    pub async fn until_map(&self, holds: impl Fn(&MapView) -> bool) {
-        let mut map = self.map.watch();
-        let known = async { map.wait_for(|view| holds(view)).await.map(drop) };
-        // If it takes longer, it is true all the same.
-        let _in_time = tokio::time::timeout(MAP_SYNC_TIMEOUT, known).await;
-    }
-
-    /// Waits until no step of the reconcile loop is under way for the volume. The volume has to be
-    /// paused, or a next one follows.
-    pub async fn settled(&self, volume: VolumeId) {
-        let mut passed = self.reconciled.subscribe();
-        while self.volumes.locks.has_step(volume) {
-            if passed.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Waits until a volume's services are served, here or by another master; answers where.
-    pub async fn until_served(&self, volume: VolumeId, deadline: Duration) -> Option<StoreId> {
-        let served = async {
-            let mut passed = self.reconciled.subscribe();
-            loop {
-                if self.serves(volume).is_some() {
-                    return Some(self.me);
-                }
-                let elsewhere =
-                    self.volumes.masters.of(volume).filter(|(_, store)| *store != self.me);
-                if let Some((_, store)) = elsewhere {
-                    return Some(store);
-                }
-                passed.changed().await.ok()?;
-            }
-        };
-        tokio::time::timeout(deadline, served).await.ok().flatten()
-    }
-
-    /// Waits until this node serves what runs with the volume, under a lease; answers the epoch.
-    pub async fn until_serving_here(&self, volume: VolumeId, deadline: Duration) -> Option<Epoch> {
-        let serving = async {
-            let mut passed = self.reconciled.subscribe();
-            loop {
-                if let Some(epoch) = self.serves(volume) {
-                    return Some(epoch);
-                }
-                passed.changed().await.ok()?;
-            }
-        };
-        tokio::time::timeout(deadline, serving).await.ok().flatten()
     }
 
     /// The epoch under which this node is a working master: every service that is to run answers, jobs apart.

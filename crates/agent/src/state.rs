@@ -2,6 +2,7 @@
 //! runs a loop or depends on the context.
 
 pub(crate) mod abstentions;
+pub mod changes;
 pub(crate) mod crashes;
 pub mod docker_volumes;
 pub(crate) mod elections;

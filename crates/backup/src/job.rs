@@ -1,7 +1,6 @@
 //! Runs one job on a repository while this node is its writer, and records the result in the map.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks};
@@ -17,8 +16,6 @@ use crate::records::{self, Record, Settings, Subject};
 use crate::saved::volume_owner;
 use crate::schedule::Job;
 use crate::{definitions, upkeep, volume};
-
-const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The node that saves the definitions. It needs Docker for the images.
 pub(crate) fn definitions_writer(cx: &Context) -> StoreId {
@@ -111,14 +108,13 @@ pub async fn run(
         record.project =
             volume_owner(view.projects().map(|listed| &listed.spec), &volume.name).cloned();
     }
-    let superseded = async {
-        let is_wanted = |now: Settings| {
-            now.location == settings.location && now.policy.off <= settings.policy.off
-        };
-        while is_writer(cx, subject) && crate::settings(cx).is_ok_and(is_wanted) {
-            tokio::time::sleep(WATCH_INTERVAL).await;
-        }
-    };
+    let is_wanted =
+        |now: Settings| now.location == settings.location && now.policy.off <= settings.policy.off;
+    let mut changes = cx.local_changes();
+    let superseded = changes.wait_for(|| {
+        let is_responsible = is_writer(cx, subject) && crate::settings(cx).is_ok_and(is_wanted);
+        (!is_responsible).then_some(())
+    });
     let outcome = tokio::select! {
         biased;
         () = superseded => {

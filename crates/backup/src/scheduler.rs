@@ -8,6 +8,7 @@ use flocker_agent::context::{Context, operation};
 use flocker_agent::state::operation_records::Subject as Scope;
 use flocker_api::ApiError;
 use flocker_base::Name;
+use flocker_gossip::map::MapView;
 use flocker_tasks::supervisor::Supervisor;
 use tokio::time::sleep;
 
@@ -16,6 +17,7 @@ use crate::records::{self, CLUSTER, Settings, Subject};
 use crate::schedule::{Job, Schedule};
 use crate::{definitions, job, locks, point, source, unobserved};
 
+/// How often the schedules are checked while backups are on.
 const VOLUME_INTERVAL: Duration = Duration::from_secs(2);
 /// Definitions are saved once they have been the same for this long, so that no half deployment is.
 const DEFINITIONS_INTERVAL: Duration = Duration::from_secs(15);
@@ -43,6 +45,10 @@ pub fn spawn(supervisor: &Supervisor, cx: &Arc<BackupContext>) {
 
 fn enabled(cx: &Context) -> Option<Settings> {
     records::settings(&cx.map_view()).filter(|settings| !settings.policy.off)
+}
+
+fn is_enabled(view: &MapView) -> bool {
+    records::settings(view).is_some_and(|settings| !settings.policy.off)
 }
 
 /// The volume whose last attempt is the oldest, among those with a job that is due here.
@@ -78,7 +84,7 @@ fn next_volume(cx: &Context) -> Option<(Subject, Job)> {
 
 async fn volumes(cx: &Arc<BackupContext>) {
     loop {
-        sleep(VOLUME_INTERVAL).await;
+        cx.next_round(VOLUME_INTERVAL, is_enabled).await;
         if let Some((subject, job)) = next_volume(cx)
             && let Ok(_turn) = cx.backups.turn(subject.is_some()).try_lock()
         {
@@ -95,7 +101,7 @@ fn is_in_minority(cx: &Context) -> bool {
 /// The node that saves the definitions also takes the restore points.
 async fn points(cx: &Arc<BackupContext>) {
     loop {
-        sleep(VOLUME_INTERVAL).await;
+        cx.next_round(VOLUME_INTERVAL, is_enabled).await;
         let Some(settings) = enabled(cx) else { continue };
         if !job::is_writer(cx, None) || !point::is_supported(cx) || is_in_minority(cx) {
             continue;
@@ -134,9 +140,10 @@ async fn take_point(
 }
 
 async fn cluster(cx: &Arc<BackupContext>) {
-    let (mut seen, mut unsettled) = (String::new(), 0);
+    let mut seen = String::new();
+    let mut unsettled = 0;
     loop {
-        sleep(DEFINITIONS_INTERVAL).await;
+        cx.next_round(DEFINITIONS_INTERVAL, is_enabled).await;
         let _turn = cx.backups.turn(false).lock().await;
         let Some(settings) = enabled(cx).filter(|_| job::is_writer(cx, None)) else { continue };
         let current =
@@ -164,7 +171,7 @@ async fn cluster(cx: &Arc<BackupContext>) {
 /// They would keep a repository's next writer out.
 async fn abandoned_locks(cx: &BackupContext) {
     loop {
-        sleep(VOLUME_INTERVAL).await;
+        cx.next_round(VOLUME_INTERVAL, |view| records::settings(view).is_some()).await;
         let Some(settings) = records::settings(&cx.map_view()) else { continue };
         for name in locks::noted(&cx.backups.directory) {
             let clearing = async {

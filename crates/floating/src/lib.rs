@@ -39,6 +39,7 @@ use records::{Fitness, Floating, wanted_voters};
 
 use crate::context::FloatingContext;
 
+/// The interval of checks on what nothing announces: the expiry of a lease, and the addresses on the interfaces.
 const POLL: Duration = Duration::from_millis(200);
 /// How long services wait for the addresses to leave before them.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,7 +13,6 @@ use flocker_api::{AddressList, AddressRequest, AddressSettings, ApiError, ErrorC
 use flocker_base::sync::locked;
 use flocker_gossip::map::Annotation;
 use rand::Rng as _;
-use tokio::time::sleep;
 
 use crate::annotations::{ADDRESS, ADDRESS_REPORT};
 use crate::diagnosis::{finding, list};
@@ -24,7 +23,6 @@ const MAX_ADDRESSES: usize = 16;
 const MAX_NODES: usize = 64;
 const MAX_INTERFACE_BYTES: usize = 15;
 const TIMEOUT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(100);
 
 pub async fn handle(cx: &Context, request: AddressRequest) -> Result<AddressList, ApiError> {
     require_member(cx)?;
@@ -112,7 +110,9 @@ async fn add(cx: &Context, address: IpAddr, settings: AddressSettings) -> Result
     if old.is_none() && ADDRESS.keys(&cx.map_view()).count() >= MAX_ADDRESSES {
         return Err(usage(format!("a cluster has at most {MAX_ADDRESSES} floating addresses")));
     }
-    let (new, deadline) = (spec(cx, settings, old.as_ref())?, cx.now() + TIMEOUT);
+    let new = spec(cx, settings, old.as_ref())?;
+    let deadline = cx.now() + TIMEOUT;
+    let mut changes = cx.cluster_changes();
     write(cx, ADDRESS.set(&address, &new))?;
     while let Some(floating) = read(cx, address).filter(|floating| floating.spec == new) {
         if let Some(report) = floating.server().map(|node| &floating.reports[&node])
@@ -133,7 +133,7 @@ async fn add(cx: &Context, address: IpAddr, settings: AddressSettings) -> Result
             let hint = "it is stored, and the nodes keep trying: see 'flocker address ls'";
             return Err(ApiError::new(ErrorCode::TimedOut, why).hint(hint));
         }
-        sleep(POLL).await;
+        changes.changed_within(deadline.saturating_since(cx.now())).await;
     }
     Err(ApiError::new(ErrorCode::Busy, format!("another command has changed {address}")))
 }
@@ -153,16 +153,15 @@ async fn remove(cx: &Context, address: IpAddr) -> Result<(), ApiError> {
     }
     let last = read(cx, address).and_then(|floating| floating.last_holder());
     write(cx, ADDRESS.remove(&address))?;
-    let deadline = cx.now() + TIMEOUT;
-    while let Some(node) = last
-        && ADDRESS_REPORT.readable(&cx.map_view(), &(address, node)).is_some_and(|own| own.holds)
-    {
-        if cx.now() >= deadline {
-            let text = format!("{} has not confirmed the removal of {address}", cx.name_of(node));
-            return Err(ApiError::new(ErrorCode::TimedOut, text)
-                .hint("it gives the address up as soon as it hears of the removal"));
-        }
-        sleep(POLL).await;
+    let Some(node) = last else { return Ok(()) };
+    let has_let_go = || {
+        let report = ADDRESS_REPORT.readable(&cx.map_view(), &(address, node));
+        report.is_none_or(|report| !report.holds).then_some(())
+    };
+    if cx.map_changes().until(TIMEOUT, has_let_go).await.is_none() {
+        let text = format!("{} has not confirmed the removal of {address}", cx.name_of(node));
+        return Err(ApiError::new(ErrorCode::TimedOut, text)
+            .hint("it gives the address up as soon as it hears of the removal"));
     }
     Ok(())
 }

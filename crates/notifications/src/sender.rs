@@ -26,6 +26,7 @@ use crate::records::{Failure, Receiver};
 use crate::tracker::Tracker;
 use crate::{deliver, receivers};
 
+/// How often the nodes are asked for their problems while there are receivers.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after the first failure, which doubles up to the longest.
@@ -53,7 +54,8 @@ async fn run(cx: Arc<Context>, diagnose: Diagnose) -> Result<()> {
     let mut paused: BTreeSet<Name> = BTreeSet::new();
     let mut tasks = JoinSet::new();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_active = !senders.is_empty() || !tasks.is_empty();
+        cx.next_round(POLL_INTERVAL, |view| is_active || !receivers(view).is_empty()).await;
         while let Some(ended) = tasks.try_join_next() {
             ended?;
         }

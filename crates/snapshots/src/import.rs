@@ -28,7 +28,6 @@ use crate::operations::{blocking, spec};
 
 /// Time for a new volume to become writable on its master.
 const WRITABLE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An import in progress. It ends with [`Session::commit`] or [`Session::abort`].
 pub struct Session {
@@ -54,6 +53,7 @@ fn not_master(cx: &Context) -> ApiError {
 
 /// Waits until this node is the volume's master, and returns the epoch and the live directory.
 pub async fn writable(cx: &Context, volume: VolumeId) -> Result<(Epoch, PathBuf), ApiError> {
+    let mut changes = cx.local_changes();
     let waiting = async {
         loop {
             // A volume with a service is announced only once that is ready.
@@ -63,7 +63,7 @@ pub async fn writable(cx: &Context, volume: VolumeId) -> Result<(Epoch, PathBuf)
             {
                 return (epoch, root);
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            changes.changed().await;
         }
     };
     tokio::time::timeout(WRITABLE_TIMEOUT, waiting).await.map_err(|_elapsed| not_master(cx))

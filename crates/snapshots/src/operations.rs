@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::catalog::browse;
-use flocker_agent::context::Context;
 use flocker_agent::context::error::of_backend;
 use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
+use flocker_agent::context::{Context, progress};
 use flocker_agent::rpc::{Reply, Request, SnapshotCommand};
 use flocker_api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 use flocker_base::clock::millis;
@@ -20,13 +20,8 @@ use tokio::sync::mpsc;
 use crate::context::SnapshotContext;
 use crate::{changed, clone, restore, scrub, trash};
 
-/// Time for a node to take an order or to say how it fares.
+/// Time for a node to accept a command.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between the first two looks at an operation that runs elsewhere, and the longest.
-const WATCH_EVERY: Duration = Duration::from_millis(50);
-const WATCH_SELDOM: Duration = Duration::from_secs(1);
-/// How many such looks may fail one after the other.
-const PATIENCE: u32 = 100;
 
 /// Has a node carry it out, and tells its steps as they come.
 pub async fn run_on(
@@ -62,41 +57,7 @@ pub async fn follow(
     operation: u64,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    let here = node == cx.me;
-    let (mut from, mut failures, mut pause) = (0_u32, 0, WATCH_EVERY);
-    loop {
-        let reply = if here {
-            let watched = cx.snapshot_operations.watch(operation, from);
-            watched
-                .map(|(lines, outcome)| Reply::OrderProgress { lines, outcome })
-                .ok_or_else(|| ApiError::not_found("no such operation"))
-        } else {
-            call_peer(cx, node, &Request::WatchOrder { operation, from }, RPC_TIMEOUT).await
-        };
-        match reply {
-            Ok(Reply::OrderProgress { lines, outcome }) => {
-                failures = 0;
-                from = from.saturating_add(u32::try_from(lines.len()).unwrap_or(u32::MAX));
-                for line in lines {
-                    // A caller that is slow or gone misses lines.
-                    drop(progress.try_send(line));
-                }
-                if let Some(outcome) = outcome {
-                    return outcome;
-                }
-            }
-            Ok(other) => return Err(unexpected_reply(&other)),
-            Err(error) => {
-                failures += 1;
-                if failures >= PATIENCE || error.code == ErrorCode::NotFound {
-                    return Err(error);
-                }
-            }
-        }
-        tokio::time::sleep(pause).await;
-        // What takes hours is not looked at twenty times a second.
-        pause = (pause * 9 / 8).min(WATCH_SELDOM);
-    }
+    progress::follow(cx, &cx.snapshot_operations, node, operation, progress).await
 }
 
 /// Starts to carry it out here.

@@ -23,7 +23,6 @@ use crate::context::TransferContext;
 pub const REPLICATE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Time for removed services to stop.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for the last frames of a link to be sent.
 pub(crate) const LINGER: Duration = Duration::from_secs(5);
 
@@ -123,6 +122,7 @@ async fn run(
 
 /// Waits until nothing runs on the volume but services that are meant to.
 async fn await_stopped(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
+    let mut changes = cx.local_changes();
     let waiting = async {
         loop {
             cx.settled(volume).await;
@@ -132,7 +132,7 @@ async fn await_stopped(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
             if cx.instances_of(volume).iter().all(|instance| is_wanted(instance.service)) {
                 return;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            changes.changed().await;
         }
     };
     tokio::time::timeout(STOP_TIMEOUT, waiting).await.map_err(|_elapsed| {

@@ -15,16 +15,18 @@ use flocker_tasks::spawn_blocking;
 use futures_util::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A crash loses the events of at most so many polls.
-const POLLS_PER_SAVE: u32 = 10;
+/// Events and changes of the map are collected for this long, and then handled together.
+const BATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// A crash loses the events of at most so many batches.
+const BATCHES_PER_SAVE: u32 = 10;
 const TOLD_AT_ONCE: usize = 16;
 const TELL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn share(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let sharing = async {
+        let mut added = cx.events.changes();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            added.next_round(BATCH_INTERVAL, || cx.events.has_shared()).await;
             tell_peers(&cx).await;
         }
     };
@@ -45,17 +47,23 @@ async fn tell_peers(cx: &Context) {
 }
 
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
-    let (mut before, mut polls) = (cx.map_view(), 0_u32);
+    let mut news = cx.events.changes().and(cx.map.watch());
+    let mut before = cx.map_view();
+    let mut batches = 0_u32;
     while !stop.is_cancelled() {
-        stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await;
+        let has_news = || cx.events.is_unsaved() || !Arc::ptr_eq(&before, &cx.map_view());
+        stop.run_until_cancelled(news.next_round(BATCH_INTERVAL, has_news)).await;
         let now = cx.map_view();
         if !Arc::ptr_eq(&before, &now) {
             for (kind, subject, text) in changes(&before, &now, |it| cx.name_of(it)) {
                 cx.events.add(cx.clock.wall(), kind, subject.as_str(), text);
             }
         }
-        (before, polls) = (now, polls.wrapping_add(1));
-        if (polls % POLLS_PER_SAVE == 0 || stop.is_cancelled()) && cx.events.is_unsaved() {
+        before = now;
+        batches = batches.wrapping_add(1);
+        if (batches.is_multiple_of(BATCHES_PER_SAVE) || stop.is_cancelled())
+            && cx.events.is_unsaved()
+        {
             let cx = Arc::clone(&cx);
             spawn_blocking(move || cx.events.save()).await?;
         }

@@ -18,7 +18,7 @@ use flocker_quic::Peers;
 use flocker_records::nodes::is_removed;
 use tokio_util::sync::CancellationToken;
 
-/// The longest time between two looks: gossip may bring a removed node's addresses back.
+/// The longest time between two checks once a node has been removed: gossip may bring its addresses back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time for a lease to be given back. Its voters refuse this node, so none may answer.
 const GIVE_BACK: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ pub(crate) async fn run(this: Arc<NodeRemoval>, stop: CancellationToken) -> anyh
             () = stop.cancelled() => return Ok(()),
             changed = map.changed() => changed?,
             () = this.refused.heard.notified() => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(LOOK_EVERY), if wound_down || !told.is_empty() => {}
         }
     }
 }

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use flocker_model::shared::Probe;
 
+/// The time between two checks while a service has shared storage.
 const INTERVAL: Duration = Duration::from_secs(4);
 /// The most checks that run at the same time.
 const MAX_PARALLEL: usize = 64;
@@ -45,7 +46,10 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
 }
 
 async fn check(cx: &Context, verdicts: &mut BTreeMap<Probe, Verdict>) -> Result<()> {
-    tokio::time::sleep(INTERVAL).await;
+    cx.next_round(INTERVAL, |view| {
+        !verdicts.is_empty() || SHARED_STORAGE.keys(view).next().is_some() || !wanted(cx).is_empty()
+    })
+    .await;
     let wanted = wanted(cx);
     let probes = Vec::from_iter(BTreeSet::from_iter(wanted.values().flatten().cloned()));
     let before = std::mem::take(verdicts);

@@ -2,3 +2,4 @@
 
 mod operation;
 mod takeover;
+mod waiting;

@@ -13,7 +13,7 @@ use flocker_gossip::map::tree::Hash;
 use flocker_placement::repair::Presence;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Context;
 use super::capabilities::{Capability, lacks};
@@ -44,9 +44,8 @@ pub struct Answer {
 pub async fn answer(cx: &Context, root: Hash) -> Answer {
     // Read first, so that the map has all changes of the operations that have ended.
     let claims = cx.operations.claims();
-    let mut map = cx.map.watch();
-    let equal = async { map.wait_for(|view| view.root() == root).await.is_ok() };
-    if timeout(PUSH_DELAY, equal).await.unwrap_or(false) {
+    let is_equal = || (cx.map.root() == root).then_some(());
+    if cx.map_changes().until(PUSH_DELAY, is_equal).await.is_some() {
         return Answer { claims, root, digest: None };
     }
     let view = cx.map_view();

@@ -169,8 +169,8 @@ impl Operation {
     /// [preempt](Record::preempts) it: the work is then dropped, and `None` is returned.
     pub async fn unless_preempted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.claim.with(|record| record.is_waiting = true);
-        let mut map = self.cx.map.watch();
-        let superseded = async { while !self.is_superseded() && map.changed().await.is_ok() {} };
+        let mut changes = self.cx.map_changes();
+        let superseded = changes.wait_for(|| self.is_superseded().then_some(()));
         tokio::select! {
             biased;
             () = superseded => None,

@@ -11,6 +11,7 @@ use super::Context;
 
 /// Time for requests and short connections to finish. A connection pool uses all of it, while new clients wait.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The proxy does not announce the end of a connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// If `member` is a primary, makes new connections wait for the next one, and gives the open ones time to finish.

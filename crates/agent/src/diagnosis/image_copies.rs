@@ -16,7 +16,6 @@ use crate::context::images::{Copies, copies};
 
 /// Copies are missing for this long before status reports it, unless a node has failed to get one.
 const GRACE: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest that a deployment waits for copies once its services are ready.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The time that is left for the reply to reach a client that waits.
@@ -78,9 +77,10 @@ pub async fn wait(cx: &Context, services: &[ServiceSpec], deadline: BootTime) {
     let is_awaited = |image: &Copies<'_>| {
         is_being_copied(image) && services.iter().any(|service| service.id == image.service.id)
     };
-    while cx.now() + REPLY_MARGIN < deadline && copies(cx, &cx.map_view()).iter().any(is_awaited) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let are_copied = || (!copies(cx, &cx.map_view()).iter().any(is_awaited)).then_some(());
+    cx.cluster_changes()
+        .until(deadline.saturating_since(cx.now() + REPLY_MARGIN), are_copied)
+        .await;
 }
 
 /// The services whose images only `leaving` nodes have, though another node could. Each comes with one holder.

@@ -27,6 +27,7 @@ use crate::state::network::Stage;
 use crate::state::runs::one_off;
 use flocker_records::directory;
 
+/// The longest time between two passes: a container settles, and a silent node is given up, by time alone.
 const TICK: Duration = Duration::from_secs(1);
 /// The interval of checks that no event announces.
 const SWEEP: Duration = Duration::from_secs(5);

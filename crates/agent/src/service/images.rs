@@ -25,7 +25,7 @@ use crate::context::images::copies;
 use crate::context::replicas::{has_failover_candidate, replica_nodes};
 pub use fetch::{ImageError, check_architecture, have, have_as, pull};
 
-/// How often the wanted images are determined.
+/// How often the wanted images are determined. Nothing announces that Docker has lost one, or that a pull has failed.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// An image that is here is checked again after this: somebody may have removed it.
 pub const KNOWN_FOR: Duration = Duration::from_secs(4);
@@ -41,7 +41,7 @@ const LONGEST_URGENT_RETRY: Duration = Duration::from_secs(30);
 const DOCKER_RETRIES: u32 = 3;
 /// A start fails if its image does not arrive in this time.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
-/// How often a start checks for its image.
+/// How often a start asks Docker for its image.
 const COMES_EVERY: Duration = Duration::from_millis(500);
 /// The most concurrent checks of needed images, and of spare ones.
 const MAX_LOOKS: usize = 4;

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::service::stateless;
 
+/// Nothing announces what containers write.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A container is measured again after this many times as long as its measurement took.
 const PAUSE_FACTOR: u32 = 2000;

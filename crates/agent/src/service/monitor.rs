@@ -61,12 +61,12 @@ async fn run(cx: Arc<Context>, instance: Instance) {
 async fn follow(cx: Arc<Context>, instance: Instance) {
     let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
     let mut life = Life::new(cx.now(), cx.engine.has_been_ready(instance.service));
-    let mut passes = cx.reconciled.subscribe();
+    let mut passes = cx.local_changes();
     loop {
-        passes.mark_unchanged();
+        passes.mark_seen();
         let Some(service) = cx.map_view().service(&id).cloned() else {
             // The map may be behind.
-            tokio::time::sleep(limits::UPDATE_PROBE_INTERVAL).await;
+            cx.map_changes().wait_for(|| cx.map_view().service(&id).map(drop)).await;
             continue;
         };
         let terms = terms(&cx, &service.spec, &instance, life);
@@ -90,7 +90,7 @@ async fn follow(cx: Arc<Context>, instance: Instance) {
         }
         let pause = match event {
             Event::Suspended => {
-                drop(passes.changed().await);
+                passes.changed().await;
                 continue;
             }
             // The probe has waited already.

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 mod failures;
 
+use super::changes::Changes;
 use crate::names::Names;
 use failures::Failures;
 
@@ -115,6 +116,16 @@ impl EventLog {
             }
         }
         self.append(event);
+    }
+
+    /// The events that are added from now on.
+    pub fn changes(&self) -> Changes {
+        Changes::of(self.newest.subscribe())
+    }
+
+    /// Whether there are events to pass on.
+    pub fn has_shared(&self) -> bool {
+        !locked(&self.outbox).is_empty()
     }
 
     /// The next events to pass on.

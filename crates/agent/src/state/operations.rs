@@ -1,4 +1,4 @@
-//! Long-running operations with their progress and outcome, for clients to poll. An operation
+//! Long-running operations with their progress and outcome, for clients to follow. An operation
 //! continues when nobody watches it.
 
 use std::collections::{HashMap, VecDeque};
@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use flocker_api::{ApiError, Progress};
 use flocker_base::sync::locked;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
+
+use super::changes::Changes;
 
 /// Lines of progress kept of one operation.
 pub(crate) const MAX_LINES: usize = 256;
@@ -22,6 +24,8 @@ pub type Outcome<T> = Option<Result<T, ApiError>>;
 pub struct OperationLog<T> {
     known: Mutex<HashMap<u64, Watched<T>>>,
     order: Mutex<(u64, VecDeque<u64>)>,
+    /// Announces each new line and each outcome.
+    changed: watch::Sender<()>,
     tasks: TaskTracker,
 }
 
@@ -33,7 +37,12 @@ struct Watched<T> {
 
 impl<T> Default for OperationLog<T> {
     fn default() -> Self {
-        Self { known: Mutex::default(), order: Mutex::default(), tasks: TaskTracker::new() }
+        Self {
+            known: Mutex::default(),
+            order: Mutex::default(),
+            changed: watch::Sender::default(),
+            tasks: TaskTracker::new(),
+        }
     }
 }
 
@@ -61,6 +70,22 @@ impl<T: Clone + Send + 'static> OperationLog<T> {
         Some((watched.lines[from..].to_vec(), watched.outcome.clone()))
     }
 
+    /// The new lines and the outcomes of all operations.
+    pub fn changes(&self) -> Changes {
+        Changes::of(self.changed.subscribe())
+    }
+
+    /// Waits for an operation's end, and returns its lines and its result. `None` if it is not known.
+    pub async fn ended(&self, number: u64) -> Option<(Vec<Progress>, Result<T, ApiError>)> {
+        let has_ended = || {
+            let known = locked(&self.known);
+            known.get(&number).is_none_or(|watched| watched.outcome.is_some()).then_some(())
+        };
+        self.changes().wait_for(has_ended).await;
+        let (lines, outcome) = self.watch(number, 0)?;
+        Some((lines, outcome?))
+    }
+
     fn open(&self) -> u64 {
         let mut order = locked(&self.order);
         order.0 += 1;
@@ -83,12 +108,14 @@ impl<T: Clone + Send + 'static> OperationLog<T> {
         {
             watched.lines.push(line);
         }
+        self.changed.send_replace(());
     }
 
     fn end(&self, number: u64, outcome: Result<T, ApiError>) {
         if let Some(watched) = locked(&self.known).get_mut(&number) {
             watched.outcome = Some(outcome);
         }
+        self.changed.send_replace(());
     }
 
     async fn tell_as_it_goes(
@@ -110,5 +137,41 @@ impl<T: Clone + Send + 'static> OperationLog<T> {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use flocker_api::StepState;
+    use tokio::sync::oneshot;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const DEADLINE: Duration = Duration::from_secs(60);
+
+    #[tokio::test(start_paused = true)]
+    async fn each_line_and_the_outcome_wake_a_follower() {
+        let log = Arc::new(OperationLog::<u8>::default());
+        let (finish, finished) = oneshot::channel();
+        let number = log.start(|progress| async move {
+            let step = "copy".to_owned();
+            let line =
+                Progress { step, text: String::new(), state: StepState::Started, elapsed_ms: 0 };
+            progress.send(line).await.expect("the log listens");
+            Ok(finished.await.expect("the test goes on"))
+        });
+        let first_line = || log.watch(number, 0)?.0.pop();
+        let line = log.changes().until(DEADLINE, first_line).await.expect("a line");
+        assert_eq!(line.step, "copy");
+
+        finish.send(7).expect("it runs");
+        let ended = timeout(DEADLINE, log.ended(number)).await.expect("it is announced");
+        let (lines, result) = ended.expect("it is known");
+        assert_eq!(lines.len(), 1);
+        assert_eq!(result, Ok(7));
+        assert!(log.ended(number + 1).await.is_none());
     }
 }

@@ -27,7 +27,7 @@ use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 pub mod exchange;
@@ -46,7 +46,7 @@ use crate::state::runs::one_off::{
 
 /// How long a start waits for a volume that is moving, failing over or busy.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval of schedules, and of the search for abandoned containers: nothing announces that one has started.
 const TICK: Duration = Duration::from_secs(1);
 /// The description of a session that lasts as long as its container runs.
 const DETACHED: &str = "'flocker compose run -d'";
@@ -111,16 +111,13 @@ fn writable(cx: &Context, volume: VolumeId) -> Option<Epoch> {
     cx.writable_epoch(volume).filter(|epoch| is_free && handed_over != Some(*epoch))
 }
 
-async fn poll<T>(probe: impl Fn() -> Option<T>) -> Result<T, ApiError> {
-    let polling = async {
-        loop {
-            if let Some(found) = probe() {
-                return found;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    timeout(VOLUME_TIMEOUT, polling).await.map_err(|_late| unavailable())
+/// Waits for a condition on a volume's master, lease or locks.
+async fn until_available<T>(
+    cx: &Context,
+    condition: impl FnMut() -> Option<T>,
+) -> Result<T, ApiError> {
+    let mut changes = cx.local_changes().and(cx.members.clone());
+    changes.until(VOLUME_TIMEOUT, condition).await.ok_or_else(unavailable)
 }
 
 fn unavailable() -> ApiError {
@@ -134,7 +131,7 @@ fn failed(cause: impl std::fmt::Display) -> ApiError {
 
 /// The volume's master, after any move or failover that is in progress.
 pub async fn master(cx: &Context, volume: VolumeId) -> Result<StoreId, ApiError> {
-    poll(|| {
+    until_available(cx, || {
         lookup::master(cx, volume)
             .ok()
             .filter(|node| *node != cx.me || writable(cx, volume).is_some())
@@ -336,8 +333,13 @@ async fn exclusive(
     cx: &Context,
     (volume, epoch): (VolumeId, Epoch),
 ) -> Result<StepGuard, ApiError> {
-    let guard = poll(|| {
-        cx.volumes.locks.begin_step(volume).filter(|_| !cx.volumes.locks.is_paused(volume))
+    let locks = &cx.volumes.locks;
+    let guard = until_available(cx, || {
+        // Dropping a guard wakes the reconcile loop, and so this wait: none is taken during a pause.
+        if locks.is_paused(volume) {
+            return None;
+        }
+        locks.begin_step(volume).filter(|_| !locks.is_paused(volume))
     })
     .await?;
     writable(cx, volume).filter(|now| *now == epoch).map(|_| guard).ok_or_else(unavailable)
@@ -361,7 +363,8 @@ async fn live_root(cx: &Context, volume: VolumeId) -> Result<PathBuf, ApiError> 
 /// Sends what was written to the live replicas. Fails if the volume may have moved on without it.
 async fn commit(cx: &Context, (volume, epoch): (VolumeId, Epoch)) -> Result<(), ApiError> {
     let has_left = || cx.volumes.masters.of(volume).is_some_and(|(newest, _)| newest > epoch);
-    let kept = poll(|| if has_left() { Some(None) } else { writable(cx, volume).map(Some) }).await;
+    let settled_epoch = || if has_left() { Some(None) } else { writable(cx, volume).map(Some) };
+    let kept = until_available(cx, settled_epoch).await;
     if kept == Ok(Some(epoch)) {
         // A volume without periodic snapshots must not be frozen for one.
         let interval = cx.map_view().volume(&volume).map(|it| it.spec.policy.snapshot_interval);

@@ -11,7 +11,7 @@ use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::map::pending::Pending;
 use flocker_gossip::map::typed::Typed as _;
-use flocker_gossip::map::{Amendment, Edit, Kind, MapError};
+use flocker_gossip::map::{Amendment, Edit, Kind, MapError, MapView};
 use flocker_gossip::model::{Failover, ServiceSpec, Trash, VolumeSpec};
 use flocker_records::nodes::is_removed;
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,7 @@ use crate::service::updates;
 
 /// Time for a master to take in an edit.
 const EDIT_DEADLINE: Duration = Duration::from_secs(5);
-/// Time from one look at the waiting edits to the next.
+/// The time between two attempts while an edit is pending. Only its master's answer shows that it can be made.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Clocks of nodes may differ by less.
@@ -146,14 +146,12 @@ pub fn answer(cx: &Context, amendment: Amendment) -> Result<Reply, ApiError> {
 
 /// Sends what waits whenever its master can be reached, until the shutdown.
 pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
-    let mut looks = tokio::time::interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            _ = looks.tick() => look(&cx).await?,
-        }
+    let has_pending = |view: &MapView| view.pending().any(|(_, edit)| edit.refused.is_none());
+    while !stop.is_cancelled() {
+        look(&cx).await?;
+        stop.run_until_cancelled(cx.next_round(LOOK_EVERY, has_pending)).await;
     }
+    Ok(())
 }
 
 /// One look: the edits of one volume in their order, up to the first that has to wait on.

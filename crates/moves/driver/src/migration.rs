@@ -126,9 +126,7 @@ pub(crate) async fn run(
 
 /// Returns once this agent is to end: it then hands its services over itself, and has little time for that.
 async fn until_leaving(cx: &Context) -> ApiError {
-    // The reconcile loop passes several times a second, whatever happens.
-    let mut passed = cx.reconciled.subscribe();
-    let _told = passed.wait_for(|_| cx.shutting_down.load(Ordering::Relaxed)).await.map(drop);
+    cx.local_changes().wait_for(|| cx.shutting_down.load(Ordering::Relaxed).then_some(())).await;
     Obstacle::ShuttingDown(cx.name.clone()).refusal(Intent::Move)
 }
 
@@ -368,7 +366,7 @@ async fn undo(cx: &Context, plan: &Move, led: Epoch, error: ApiError) -> ApiErro
     handover::claim_again(cx, plan.volume.id, led);
     // A target that says so will not run it, though it may lead for a moment more.
     let back = if error.code == ErrorCode::CannotPlace {
-        tokio::time::timeout(UNDO_DEADLINE, until_announced(cx, plan, led)).await.ok().flatten()
+        until_announced(cx, plan, led).await
     } else {
         cx.until_served(plan.volume.id, UNDO_DEADLINE).await
     };
@@ -382,21 +380,19 @@ async fn undo(cx: &Context, plan: &Move, led: Epoch, error: ApiError) -> ApiErro
     ApiError { hint, ..error }
 }
 
-/// Waits until this node serves again, or another says that it does.
+/// Waits until this node serves again, or another says that it does, for at most [`UNDO_DEADLINE`].
 async fn until_announced(cx: &Context, plan: &Move, led: Epoch) -> Option<StoreId> {
-    let mut passed = cx.reconciled.subscribe();
-    loop {
-        if cx.serves(plan.volume.id).is_some() {
+    let volume = plan.volume.id;
+    let server = || {
+        if cx.serves(volume).is_some() {
             return Some(cx.me);
         }
         // A member's master announces itself before the member starts.
-        let is_member = flocker_records::ensembles::votes_alone(&cx.map_view(), plan.volume.id);
-        let placement = cx.placement(plan.volume.id).filter(|_| !is_member);
-        if let Some(placement) = placement.filter(|it| it.epoch > led && it.holder != cx.me) {
-            return Some(placement.holder);
-        }
-        passed.changed().await.ok()?;
-    }
+        let is_member = flocker_records::ensembles::votes_alone(&cx.map_view(), volume);
+        let placement = cx.placement(volume).filter(|_| !is_member)?;
+        (placement.epoch > led && placement.holder != cx.me).then_some(placement.holder)
+    };
+    cx.local_changes().until(UNDO_DEADLINE, server).await
 }
 
 /// Tells of each step as it starts and ends.

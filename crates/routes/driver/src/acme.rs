@@ -25,6 +25,7 @@ pub mod requests;
 
 use crate::context::RouteContext;
 
+/// The time between two steps while there is an account: renewals and retries are due by time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits before it orders: for its map and its view of the members to be current, and
 /// for a new route or account to reach the nodes that may be challenged.
@@ -156,7 +157,9 @@ pub async fn run(cx: Arc<RouteContext>, stop: CancellationToken) -> Result<()> {
     let work = async {
         let mut schedule = Schedule::default();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            // One more step follows the account's removal, and forgets its failures.
+            let had_account = schedule.account.is_some();
+            cx.next_round(POLL_INTERVAL, |view| had_account || records::has_account(view)).await;
             Box::pin(step(&cx, &mut schedule)).await;
             *locked(&cx.ingress.acme_failures) = schedule.failures(cx.now());
         }
@@ -195,13 +198,11 @@ async fn step(cx: &RouteContext, schedule: &mut Schedule) {
     due.extend(schedule.note_missing(rank, missing, cx.now()));
     let Some(host) = schedule.next(account.enabled, &due, cx.now()) else { return };
     // An order may wait long for a DNS record, and must not keep corrected settings waiting.
-    let is_unchanged =
-        || locked(&cx.ingress.acme).account().is_some_and(|new| new.dns == account.dns);
-    let changed = async {
-        while is_unchanged() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
+    let mut changes = cx.local_changes();
+    let changed = changes.wait_for(|| {
+        let current = locked(&cx.ingress.acme).account();
+        current.is_none_or(|current| current.dns != account.dns).then_some(())
+    });
     let error = tokio::select! {
         outcome = obtain(cx, &account, &host) => outcome.err(),
         () = changed => return,

@@ -30,6 +30,7 @@ pub mod requests;
 use crate::annotations::{DNS_NAME, DNS_OUTCOME, DNS_UNFIT};
 use crate::context::RouteContext;
 
+/// The time between two passes while there are names: damping and retries depend on time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const SEALING_NAME: &str = "flocker-dns";
@@ -37,16 +38,18 @@ const NO_MAJORITY: &str = "no majority of the nodes can be reached";
 pub(crate) const NO_ADDRESS: &str = "no live node has a public address";
 
 pub async fn run(cx: Arc<RouteContext>, stop: CancellationToken) -> Result<()> {
-    let mut polls = tokio::time::interval(POLL_INTERVAL);
-    polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut damper, mut schedules) = (Damper::default(), BTreeMap::<String, Schedule>::new());
-    let (mut updates, mut busy) = (FuturesUnordered::new(), BTreeSet::<String>::new());
+    let mut damper = Damper::default();
+    let mut schedules = BTreeMap::<String, Schedule>::new();
+    let mut updates = FuturesUnordered::new();
+    let mut busy = BTreeSet::<String>::new();
     loop {
         let view = cx.map_view();
         let names = Vec::from_iter(DNS_NAME.keys(&view).filter(|_| !cx.removed.is_set()));
-        let nodes = if names.is_empty() { Vec::new() } else { nodes(&cx) };
-        report_fitness(&cx, !names.is_empty());
-        let (mut former, now) = (std::mem::take(&mut schedules), cx.now());
+        let has_names = !names.is_empty();
+        let nodes = if has_names { nodes(&cx) } else { Vec::new() };
+        report_fitness(&cx, has_names);
+        let mut former = std::mem::take(&mut schedules);
+        let now = cx.now();
         let may_write = damper.observe(&nodes, now);
         if !may_write {
             updates.clear();
@@ -68,10 +71,14 @@ pub async fn run(cx: Arc<RouteContext>, stop: CancellationToken) -> Result<()> {
             }
             schedules.insert(name, schedule);
         }
+        // One more pass follows the last name's removal, and resets the damper.
+        let round = cx.next_round(POLL_INTERVAL, |view| {
+            has_names || DNS_NAME.keys(view).next().is_some() || DNS_UNFIT.contains(view, &cx.me)
+        });
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             Some(name) = updates.next() => { busy.remove(&name); }
-            _ = polls.tick() => {}
+            () = round => {}
         }
     }
 }

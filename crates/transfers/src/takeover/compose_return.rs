@@ -10,17 +10,22 @@ use flocker_base::Name;
 use flocker_base::sync::locked;
 use flocker_documents::finding::{Finding, Kind};
 use flocker_engine::docker::inventory::{Daemon, DaemonError};
+use flocker_gossip::map::MapView;
 use flocker_protocol::compose::normalized;
 use flocker_records::annotations::TAKEN_OVER;
 use flocker_records::lifecycle::named;
 use tokio_util::sync::CancellationToken;
 
+/// How often Docker is asked, once a project has been taken over.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The most containers that one finding names.
 const MAX_NAMED: usize = 32;
 
 pub async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
-    while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    let has_work = |view: &MapView| {
+        TAKEN_OVER.keys(view).next().is_some() || !locked(&cx.health.compose_returns).is_empty()
+    };
+    while stop.run_until_cancelled(cx.next_round(POLL_INTERVAL, has_work)).await.is_some() {
         let looking = tokio::time::timeout(POLL_INTERVAL, Box::pin(findings(&cx)));
         // A Docker that does not answer is a problem of its own.
         if let Some(Ok(Ok(found))) = stop.run_until_cancelled(looking).await {

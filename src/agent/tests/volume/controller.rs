@@ -107,9 +107,9 @@ async fn a_paused_volume_is_left_alone_until_its_lock_is_released() {
     lock.pause_reconcile();
     node.engine.crash(service.id);
     // Far more passes than a restart needs, and longer than the first restart delay.
-    let mut passes = cx.reconciled.subscribe();
+    let mut passes = cx.local_changes();
     for _ in 0..6 {
-        passes.changed().await.expect("the loop runs");
+        passes.changed().await;
     }
     assert!(node.instance(&service).await.is_none());
 

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 
+/// The time between two checks while the map changes or an image is waiting for its removal.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the image of an expired revision is kept: a service and its history may arrive separately.
 const EXPIRED_GRACE: Duration = Duration::from_secs(4);
@@ -133,7 +134,11 @@ async fn collect(cx: &Context) {
                 }
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let has_work =
+            |_: &MapView| !Arc::ptr_eq(&seen, &cx.map_view()) || !collector.unused.is_empty();
+        // The search is due by time alone, and may be late.
+        let _in_time =
+            tokio::time::timeout(RETRY_INTERVAL, cx.next_round(POLL_INTERVAL, has_work)).await;
     }
 }
 

@@ -11,7 +11,7 @@ use flocker_api::ApiError;
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, ServiceId, StoreId, WallTime};
 use flocker_gossip::control::Kind;
-use flocker_gossip::map::Annotation;
+use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::{Availability, ServiceSpec};
 use flocker_plan::model::Decode as _;
 use flocker_records::annotations::SCHEDULE;
@@ -39,8 +39,14 @@ const MAX_ATTEMPTS: u32 = 30;
 const MAX_ERROR_CHARS: usize = 300;
 
 pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
-    let (mut tasks, mut retries) = (JoinSet::new(), BTreeMap::<ServiceId, BootTime>::new());
-    while stop.run_until_cancelled(sleep(TICK)).await.is_some() {
+    let mut tasks = JoinSet::new();
+    let mut retries = BTreeMap::<ServiceId, BootTime>::new();
+    loop {
+        let is_running = !tasks.is_empty();
+        let round = cx.next_round(TICK, |view| is_running || has_jobs(view, cx.me));
+        if stop.run_until_cancelled(round).await.is_none() {
+            return Ok(());
+        }
         while let Some(done) = tasks.try_join_next() {
             if let (service, Err(error)) = done? {
                 tracing::warn!(%service, %error, "cannot start or record a scheduled job");
@@ -59,7 +65,12 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
         }
         forget_removed(&cx).await?;
     }
-    Ok(())
+}
+
+/// Whether a service may have a schedule, or this node still has the history of one.
+fn has_jobs(view: &MapView, me: StoreId) -> bool {
+    view.services().any(|service| service.options().is_one_off_only())
+        || SCHEDULE.keys(view).any(|(_, node)| node == me)
 }
 
 fn due(cx: &Arc<Context>, service: &ServiceSpec) -> Option<(Slot, History, Step)> {

@@ -31,8 +31,8 @@ use crate::balance::in_turn;
 use crate::context::MoveContext;
 use crate::migration;
 
+/// The time between two checks while a move is due: it may wait for a retry, a lock or a node.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-const WATCH_EVERY: Duration = Duration::from_millis(20);
 /// Moves from one node at a time.
 const MAX_MOVES: usize = 2;
 /// A move runs alone for this long. Small services then move one by one, which keeps their pauses short, and a long
@@ -48,12 +48,14 @@ const MAX_REMAINING: usize = 200;
 pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Result<()> {
     let mut moves = JoinSet::new();
     locked(&cx.balance).moving.clear();
-    let (mut seen, mut last_start) = (None, cx.now());
+    // The root of the map in which nothing was due.
+    let mut seen = None;
+    let mut last_start = cx.now();
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             Some(ended) = moves.join_next() => ended?,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = cx.next_round(LOOK_EVERY, move |view| seen != Some(view.root())) => {}
         }
         let root = cx.map.root();
         if seen == Some(root) || cx.shutting_down.load(Relaxed) || cx.removed.is_set() {
@@ -228,16 +230,10 @@ pub(super) async fn perform(
         let request =
             MoveRequest { service: unit.name.clone(), to: Destination::Node(cx.name_of(to)) };
         let operation = start_move(cx, &request, intent)?;
-        loop {
-            tokio::time::sleep(WATCH_EVERY).await;
-            let watched = cx.moves.watch(operation, u32::MAX);
-            if let Some(outcome) = watched.ok_or_else(|| ApiError::internal("no such move"))?.1 {
-                let steps = cx.moves.watch(operation, 0).map(|it| it.0).unwrap_or_default();
-                let has_stopped = steps.iter().any(|it| it.step == "stop");
-                outcome.map_err(|error| Failed { error, has_stopped })?;
-                break;
-            }
-        }
+        let ended = cx.moves.ended(operation).await;
+        let (lines, outcome) = ended.ok_or_else(|| ApiError::internal("no such move"))?;
+        let has_stopped = lines.iter().any(|line| line.step == "stop");
+        outcome.map_err(|error| Failed { error, has_stopped })?;
     } else {
         Box::pin(move_idle(cx, unit.volume, to)).await?;
     }

@@ -66,8 +66,9 @@ async fn until_failed<'a>(
     volume: VolumeId,
     before: &'a [(u64, ServiceSpec)],
 ) -> Option<(&'a ServiceSpec, String)> {
-    let (began, mut led) = (cx.now(), None);
-    let mut passed = cx.reconciled.subscribe();
+    let began = cx.now();
+    let mut led = None;
+    let mut changes = cx.local_changes();
     while cx.serves(volume).is_none() && !cx.shutting_down.load(Ordering::Relaxed) {
         let holds = cx.holds(volume);
         led = led.or(holds);
@@ -83,7 +84,7 @@ async fn until_failed<'a>(
             let newest = cx.events.failures_of(service.id).into_iter().next();
             return Some((service, newest.map(|failure| failure.text).unwrap_or_default()));
         }
-        passed.changed().await.ok()?;
+        changes.changed().await;
     }
     None
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use flocker_agent::context::lookup::{self, find_service, remote_master};
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::placement::record_move;
+use flocker_agent::context::progress::follow;
 use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
 use flocker_agent::rpc::{Reply, Request};
 use flocker_agent::state::gate::Intent;
-use flocker_api::{ApiError, ErrorCode, MoveReport, MoveRequest, Progress};
-use flocker_base::StoreId;
+use flocker_api::{ApiError, MoveReport, MoveRequest, Progress};
 use flocker_gossip::model::LastMove;
 use flocker_placement::pressure::MAX_REST_MINUTES;
 use tokio::sync::mpsc;
@@ -20,10 +20,6 @@ use crate::migration::start::{mounted, start_move};
 
 /// Time for a master to take in an edit.
 const EDIT_DEADLINE: Duration = Duration::from_secs(5);
-/// Time between two looks at a move that runs on another node.
-const WATCH_EVERY: Duration = Duration::from_millis(50);
-/// How long a peer that runs a move may be silent before the watcher gives up on it.
-const WATCH_PATIENCE: u32 = 100;
 
 /// Without a reason it is a move by hand, which rebalancing under pressure leaves alone for a day.
 pub async fn move_service(
@@ -48,7 +44,7 @@ pub async fn move_service(
             other => return Err(unexpected_reply(&other)),
         }
     };
-    let report = watch(cx, master, operation, progress).await?;
+    let report = follow(cx, &cx.moves, master, operation, progress).await?;
     let text =
         format!("moved from {} to {}: {}", report.from, report.to, reason.unwrap_or("on request"));
     let (at, rest_minutes) = (cx.clock.wall(), if reason.is_none() { MAX_REST_MINUTES } else { 0 });
@@ -57,46 +53,4 @@ pub async fn move_service(
     }
     record_move(cx, volume, LastMove { at, text, home: None, rest_minutes }).await;
     Ok(report)
-}
-
-/// Follows a move to its end, wherever it runs.
-async fn watch(
-    cx: &Arc<MoveContext>,
-    master: StoreId,
-    operation: u64,
-    progress: &mpsc::Sender<Progress>,
-) -> Result<MoveReport, ApiError> {
-    let mut from = 0u32;
-    let mut failures = 0;
-    loop {
-        let reply = if master == cx.me {
-            let watched = cx.moves.watch(operation, from);
-            watched
-                .map(|(lines, outcome)| Reply::Progress { lines, outcome })
-                .ok_or_else(|| ApiError::not_found("no such move"))
-        } else {
-            call_peer(cx, master, &Request::WatchMove { operation, from }, EDIT_DEADLINE).await
-        };
-        match reply {
-            Ok(Reply::Progress { lines, outcome }) => {
-                failures = 0;
-                from = from.saturating_add(u32::try_from(lines.len()).unwrap_or(u32::MAX));
-                for line in lines {
-                    // A caller that is slow or gone misses lines.
-                    drop(progress.try_send(line));
-                }
-                if let Some(outcome) = outcome {
-                    return outcome;
-                }
-            }
-            Ok(other) => return Err(unexpected_reply(&other)),
-            Err(error) => {
-                failures += 1;
-                if failures >= WATCH_PATIENCE || error.code == ErrorCode::NotFound {
-                    return Err(error);
-                }
-            }
-        }
-        tokio::time::sleep(WATCH_EVERY).await;
-    }
 }

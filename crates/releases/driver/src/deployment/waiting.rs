@@ -19,7 +19,6 @@ use flocker_records::updates;
 use flocker_releases_core::definitions::Definitions;
 use flocker_releases_core::{Cause, ReleaseId};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use super::converge;
 use crate::{revisions, rollout};
@@ -87,6 +86,7 @@ impl Awaited {
     ) -> Result<Duration, ApiError> {
         let began = cx.now();
         let mut reported = String::new();
+        let mut changes = cx.local_changes();
         loop {
             self.check(cx)?;
             let elapsed = cx.now().saturating_since(began);
@@ -113,7 +113,7 @@ impl Awaited {
                     elapsed_ms,
                 }));
             }
-            sleep(POLL_INTERVAL).await;
+            changes.changed_within(within.saturating_sub(elapsed)).await;
         }
     }
 

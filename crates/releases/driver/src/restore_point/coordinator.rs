@@ -26,6 +26,7 @@ const RPC_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Volumes that are prepared take no periodic snapshots while they wait for the others.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The first pause before a round is repeated, and the interval at which a node of an old release is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many requests for a master's results may go unanswered.
 const MAX_UNANSWERED: u32 = 3;
@@ -45,9 +46,10 @@ pub(super) async fn run(
     let deadline = cx.now() + patience;
     let mut backoff = POLL_INTERVAL;
     loop {
-        while cx.now() < deadline && volumes.iter().any(|id| lookup::master(cx, *id).is_err()) {
-            sleep(POLL_INTERVAL).await;
-        }
+        let have_masters =
+            || volumes.iter().all(|id| lookup::master(cx, *id).is_ok()).then_some(());
+        let mut changes = cx.local_changes().and(cx.members.clone());
+        changes.until(deadline.saturating_since(cx.now()), have_masters).await;
         // A round that outlasts the deadline is followed by one more, for which it has left little to do.
         let is_last = cx.now() >= deadline;
         let outcome = Box::pin(attempt(cx, volumes)).await;

@@ -101,10 +101,14 @@ pub fn host_secret(host: &str) -> Option<SecretName> {
     SecretName::new(name).ok()
 }
 
+/// Whether automatic HTTPS is on.
+pub(crate) fn has_account(view: &MapView) -> bool {
+    account_secret().is_some_and(|name| view.secret(&name).is_some())
+}
+
 /// The hosts that get certificates; none while automatic HTTPS is off.
 pub(crate) fn hosts(view: &MapView) -> impl Iterator<Item = &str> {
-    let is_on = account_secret().is_some_and(|name| view.secret(&name).is_some());
-    let all = if is_on { crate::sites::hosts(view) } else { BTreeSet::new() };
+    let all = if has_account(view) { crate::sites::hosts(view) } else { BTreeSet::new() };
     let is_wanted =
         |host: &&str| is_public(host.trim_start_matches("*.")) && !all.contains(&(*host, true));
     Vec::from_iter(all.iter().map(|(host, _)| *host).filter(is_wanted)).into_iter()

@@ -123,9 +123,7 @@ fn has_old_node(cx: &Context) -> bool {
 
 /// Returns once [`has_old_node`] differs from `is_mixed`. Cancel safe.
 async fn until_upgrade_changes(cx: &Context, is_mixed: bool) {
-    while has_old_node(cx) == is_mixed {
-        tokio::time::sleep(RETRY).await;
-    }
+    cx.cluster_changes().next_round(RETRY, || has_old_node(cx) != is_mixed).await;
 }
 
 /// `tls` is the TLS listener's port while that is open. `routed` gives the service whose route has a port.
