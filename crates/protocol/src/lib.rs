@@ -48,6 +48,8 @@ cfg_if::cfg_if! {
     }
 }
 pub mod session;
+#[cfg(test)]
+mod tests;
 
 pub fn of_transfer(error: &TransferError) -> ApiError {
     let (code, hint) = match error {
