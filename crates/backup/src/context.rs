@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use flocker_protocol::backup::{BackupCommand, BackupRequest};
 use flocker_protocol::link::Link;
-use flocker_protocol::messages::Outcome;
+use flocker_protocol::reply::Outcome;
 use flocker_restic::BackupStore;
 use flocker_snapshots::import::Session;
 use flocker_transfers::context::{BackupHandler, TransferContext};

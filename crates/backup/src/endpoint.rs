@@ -10,8 +10,8 @@ use flocker_agent::volume::storage;
 use flocker_api::ApiError;
 use flocker_base::{Epoch, Name, VolumeId};
 use flocker_protocol::backup::{Backup, BackupCommand};
-use flocker_protocol::link::{Link, encode};
-use flocker_protocol::messages::Outcome;
+use flocker_protocol::link::Link;
+use flocker_protocol::reply::Outcome;
 use flocker_records::groups;
 use flocker_replicate::{Destroy, FolderTree, Tree};
 use flocker_restic::{Call, Observer, Restic};
@@ -37,25 +37,23 @@ pub(crate) async fn run(
     let observer: Observer = Arc::new(link.reporter());
     let open = |access| crate::open(cx, access, Arc::clone(&observer));
     match command {
-        BackupCommand::CheckProgram => encode(crate::program(cx).await.map(drop)?),
-        BackupCommand::Probe(access) => {
+        BackupCommand::CheckProgram(reply) => reply.encode(crate::program(cx).await.map(drop)?),
+        BackupCommand::Probe(access, reply) => {
             // It writes, reads and deletes a lock.
             let call = Call::new("cat").option("retry-lock", ["30s"]).operands(["config"]);
-            encode(open(access).await?.run(call).await.map(drop)?)
+            reply.encode(open(access).await?.run(call).await.map(drop)?)
         }
-        BackupCommand::Create(subject) => {
-            encode(link.unless_cancelled(job::run_now(cx, subject, Job::Backup, observer)).await?)
-        }
-        BackupCommand::Upload(volume, upload) => encode(
+        BackupCommand::Create(subject, reply) => reply
+            .encode(link.unless_cancelled(job::run_now(cx, subject, Job::Backup, observer)).await?),
+        BackupCommand::Upload(volume, upload, reply) => reply.encode(
             link.unless_cancelled(Box::pin(job::upload_now(cx, volume, upload, observer))).await?,
         ),
-        BackupCommand::Prune(subject) => {
-            encode(link.unless_cancelled(job::run_now(cx, subject, Job::Upkeep, observer)).await?)
+        BackupCommand::Prune(subject, reply) => reply
+            .encode(link.unless_cancelled(job::run_now(cx, subject, Job::Upkeep, observer)).await?),
+        BackupCommand::Remove(volume, reply) => {
+            reply.encode(link.unless_cancelled(job::remove(cx, volume, observer)).await?)
         }
-        BackupCommand::Remove(volume) => {
-            encode(link.unless_cancelled(job::remove(cx, volume, observer)).await?)
-        }
-        BackupCommand::Load(access, attachments) => encode(
+        BackupCommand::Load(access, attachments, reply) => reply.encode(
             link.unless_cancelled(Box::pin(definitions::load(
                 cx,
                 &open(access).await?,
@@ -63,7 +61,7 @@ pub(crate) async fn run(
             )))
             .await?,
         ),
-        BackupCommand::Stage(access, backup, member) => {
+        BackupCommand::Stage(access, backup, member, reply) => {
             let session = import.ok_or_else(|| ApiError::internal("no import is in progress"))?;
             let (restic, parent) = (open(access).await?, session.staging_directory());
             let member = member.as_ref().map(Name::as_str);
@@ -73,16 +71,16 @@ pub(crate) async fn run(
                 .unless_cancelled(guarded(cx, session.volume_id(), Some(session), downloading))
                 .await?;
             content.extend(member);
-            encode(session.accept_restored(content).await?)
+            reply.encode(session.accept_restored(content).await?)
         }
-        BackupCommand::Verify(access, backup) => {
+        BackupCommand::Verify(access, backup, reply) => {
             let restic = Restic { is_background: true, ..open(access).await? };
             let (temporary, parent) = create_temporary(cx, backup.is_outside_pool).await?;
             let downloading = download(&restic, &backup, Extent::Verified, &parent);
             let verified = link.unless_cancelled(guarded(cx, temporary, None, downloading)).await;
-            encode(verified.and(remove_temporary(cx, temporary).await)?)
+            reply.encode(verified.and(remove_temporary(cx, temporary).await)?)
         }
-        BackupCommand::RestorePath { access, backup, volume, path } => {
+        BackupCommand::RestorePath { access, backup, volume, path, reply } => {
             let restic = open(access).await?;
             let outside = blocking(cx, move |backend| Ok(backend.outside_pool(volume))).await?;
             let (temporary, parent) = create_temporary(cx, outside.is_some()).await?;
@@ -90,7 +88,7 @@ pub(crate) async fn run(
                 restore_path(cx, link, (&restic, &backup), (volume, path), (temporary, &parent));
             let kept = Box::pin(restoring).await;
             remove_temporary(cx, temporary).await?;
-            encode(kept?)
+            reply.encode(kept?)
         }
     }
 }

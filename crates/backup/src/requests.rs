@@ -11,8 +11,9 @@ use flocker_base::{Name, StoreId};
 use flocker_protocol::backup::{
     Backup, BackupCommand, BackupList, BackupRequest, Selection, Source,
 };
-use flocker_protocol::link::{Link, decode, encode};
-use flocker_protocol::messages::{Command, Outcome, Signal};
+use flocker_protocol::link::Link;
+use flocker_protocol::messages::Signal;
+use flocker_protocol::reply::{Outcome, Reply};
 use flocker_records::restores;
 use flocker_restic::Update;
 use flocker_transfers::{connect, master, unless};
@@ -68,36 +69,46 @@ impl<'a> Coordinator<'a> {
     }
 
     pub(crate) async fn backup(&mut self, request: BackupRequest) -> Outcome {
-        if !matches!(request, BackupRequest::Disable | BackupRequest::List(..)) {
+        if !matches!(request, BackupRequest::Disable(_) | BackupRequest::List(..)) {
             capabilities::require(&self.cx, Capability::Backups)?;
         }
-        let (user, abandoned) = (self.user.clone(), self.transfer.abandoned.clone());
+        let user = self.user.clone();
+        let abandoned = self.transfer.abandoned.clone();
         let is_restore =
-            matches!(request, BackupRequest::Restore(_) | BackupRequest::RestoreStopped(_));
+            matches!(request, BackupRequest::Restore(..) | BackupRequest::RestoreStopped(..));
         let work = Box::pin(async {
-            let backups = match request {
-                BackupRequest::Restore(request) | BackupRequest::RestoreStopped(request) => {
-                    return encode(Box::pin(self.restore(request)).await?);
+            match request {
+                BackupRequest::Restore(request, reply)
+                | BackupRequest::RestoreStopped(request, reply) => {
+                    reply.encode(Box::pin(self.restore(request)).await?)
                 }
-                BackupRequest::Enable(request) => {
-                    return encode(settings::enable(&user, request).await?);
+                BackupRequest::Enable(request, reply) => {
+                    reply.encode(settings::enable(&user, request).await?)
                 }
-                BackupRequest::KeyShown => return encode(settings::key_shown(&user.cx).await?),
-                BackupRequest::Disable => return encode(settings::disable(&user.cx).await?),
-                BackupRequest::Set { volume, policy, reset } => {
-                    return encode(settings::set(&user.cx, &volume, policy, reset).await?);
+                BackupRequest::KeyShown(reply) => {
+                    reply.encode(settings::key_shown(&user.cx).await?)
                 }
-                BackupRequest::Create(selection) => {
-                    Box::pin(create::run(&user, &selection)).await?
+                BackupRequest::Disable(reply) => reply.encode(settings::disable(&user.cx).await?),
+                BackupRequest::Set { volume, policy, reset, reply } => {
+                    reply.encode(settings::set(&user.cx, &volume, policy, reset).await?)
                 }
-                BackupRequest::Prune(selection) => prune(&user, &selection).await?,
-                BackupRequest::List(selection, source) => list(&user, &selection, source).await?,
-                BackupRequest::Verify(selection, source) => {
-                    verify(&user, &selection, source).await?
+                BackupRequest::Create(selection, reply) => {
+                    let backups = Box::pin(create::run(&user, &selection)).await?;
+                    reply.encode(BackupList { backups })
                 }
-                BackupRequest::Remove { volume, project } => remove(&user, volume, project).await?,
-            };
-            encode(BackupList { backups })
+                BackupRequest::Prune(selection, reply) => {
+                    reply.encode(BackupList { backups: prune(&user, &selection).await? })
+                }
+                BackupRequest::List(selection, source, reply) => {
+                    reply.encode(BackupList { backups: list(&user, &selection, source).await? })
+                }
+                BackupRequest::Verify(selection, source, reply) => {
+                    reply.encode(BackupList { backups: verify(&user, &selection, source).await? })
+                }
+                BackupRequest::Remove { volume, project, reply } => {
+                    reply.encode(BackupList { backups: remove(&user, volume, project).await? })
+                }
+            }
         });
         // A restore chooses where it can be interrupted.
         if is_restore { work.await } else { unless(abandoned, work).await }
@@ -106,7 +117,12 @@ impl<'a> Coordinator<'a> {
 
 impl Reporter {
     /// Runs a command with a progress bar.
-    async fn follow(&self, link: &mut Link, command: BackupCommand, text: &str) -> Outcome {
+    async fn follow<T: DeserializeOwned>(
+        &self,
+        link: &mut Link,
+        command: impl FnOnce(Reply<T>) -> BackupCommand,
+        text: &str,
+    ) -> Result<T, ApiError> {
         let report = |update| {
             self.signals.offer(match update {
                 Update::Bytes { done, total } => {
@@ -115,17 +131,17 @@ impl Reporter {
                 Update::Retrying(why) => Signal::Warning(format!("retrying a request: {why}")),
             });
         };
-        link.follow(Command::Backup(Box::new(command)), report).await
+        link.follow(command, report).await
     }
 
     async fn run_on<T: DeserializeOwned>(
         &self,
         node: StoreId,
-        command: BackupCommand,
+        command: impl FnOnce(Reply<T>) -> BackupCommand,
         text: &str,
     ) -> Result<T, ApiError> {
         let mut tasks = JoinSet::new();
-        decode(self.follow(&mut connect(&self.cx, node, &mut tasks).await?, command, text).await)
+        self.follow(&mut connect(&self.cx, node, &mut tasks).await?, command, text).await
     }
 
     /// Reports the outcome for one repository as a step.
@@ -151,9 +167,10 @@ impl Reporter {
         &self,
         step: &str,
         subject: Subject,
-        command: impl Fn(Subject) -> BackupCommand + Send + Sync,
+        command: impl Fn(Subject, Reply<Option<Backup>>) -> BackupCommand + Send + Sync,
     ) -> Result<Option<Backup>, ApiError> {
-        let (cx, settings) = (&self.cx, crate::settings(&self.cx)?);
+        let cx = &self.cx;
+        let settings = crate::settings(cx)?;
         let name = subject.map_or_else(
             || "the definitions".to_owned(),
             |volume| cx.with_names(&format!("volume {volume}")),
@@ -162,8 +179,7 @@ impl Reporter {
             let writer = subject
                 .map_or_else(|| Ok(job::definitions_writer(cx)), |volume| master(cx, volume))?;
             let before = settings.record(&cx.map_view(), subject);
-            let done: Result<Option<Backup>, _> =
-                self.run_on(writer, command(subject), &name).await;
+            let done = self.run_on(writer, |reply| command(subject, reply), &name).await;
             // The scheduler may have made this backup already.
             if !matches!(&done, Ok(Some(backup)) if before.backup.last_success == Some(backup.taken))
             {
@@ -179,8 +195,8 @@ impl Reporter {
         };
         let mut done = Box::pin(attempt()).await;
         // The next master continues from the same restore point.
-        let retries =
-            if matches!(command(subject), BackupCommand::Upload(..)) { MASTER_RETRIES } else { 0 };
+        let is_upload = matches!(command(subject, Reply::default()), BackupCommand::Upload(..));
+        let retries = if is_upload { MASTER_RETRIES } else { 0 };
         for _ in 0..retries {
             if !done.as_ref().is_err_and(|error| error.code == ErrorCode::Fenced) {
                 break;
@@ -264,7 +280,8 @@ async fn verify(
         let name = format!("volume {}", catalog.repositories[&volume].volume);
         let verified = match backups.pop() {
             Some(backup) => {
-                let command = BackupCommand::Verify(archive.access(), backup.clone());
+                let command =
+                    |reply| BackupCommand::Verify(archive.access(), backup.clone(), reply);
                 let node = master(cx, volume).unwrap_or_else(|_| job::definitions_writer(cx));
                 user.run_on(node, command, &name).await.map(|()| Some(backup))
             }
@@ -297,7 +314,7 @@ async fn remove(
     }
     for id in found.keys().copied() {
         let node = master(cx, id).unwrap_or_else(|_| job::definitions_writer(cx));
-        user.run_on::<()>(node, BackupCommand::Remove(id), &name).await?;
+        user.run_on(node, |reply| BackupCommand::Remove(id, reply), &name).await?;
     }
     Ok(found.into_values().flatten().collect())
 }

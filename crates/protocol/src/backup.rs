@@ -10,32 +10,40 @@ use flocker_replicate::Guid;
 use flocker_restic::{Access, Credentials, Keep, Key, Location};
 use serde::{Deserialize, Serialize};
 
+use crate::reply::{Reply, newtype};
+
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BackupRequest {
-    /// Returns [`Enabled`].
-    Enable(Enable),
+    #[serde(with = "newtype")]
+    Enable(Enable, Reply<Enabled>),
     /// The user has the recovery key, so no later reply contains it.
-    KeyShown,
-    Disable,
+    KeyShown(#[serde(skip)] Reply<()>),
+    Disable(#[serde(skip)] Reply<()>),
     /// Changes a volume's policy. With `reset`, what is not given returns to the cluster's.
     Set {
         volume: Name,
         policy: Policy,
         reset: bool,
+        #[serde(skip)]
+        reply: Reply<()>,
     },
-    /// This and the next four return a [`BackupList`].
-    Create(Selection),
-    Prune(Selection),
-    List(Selection, Source),
-    Verify(Selection, Source),
+    #[serde(with = "newtype")]
+    Create(Selection, Reply<BackupList>),
+    #[serde(with = "newtype")]
+    Prune(Selection, Reply<BackupList>),
+    List(Selection, Source, #[serde(skip)] Reply<BackupList>),
+    Verify(Selection, Source, #[serde(skip)] Reply<BackupList>),
     Remove {
         volume: Name,
         project: Option<Name>,
+        #[serde(skip)]
+        reply: Reply<BackupList>,
     },
-    /// Returns [`Restored`].
-    Restore(Restore),
-    /// The same. An older agent refuses this, where it would ignore `leaves_stopped`.
-    RestoreStopped(Restore),
+    #[serde(with = "newtype")]
+    Restore(Restore, Reply<Restored>),
+    /// A restore with `leaves_stopped`. An older agent refuses this variant, where it would ignore that field.
+    #[serde(with = "newtype")]
+    RestoreStopped(Restore, Reply<Restored>),
 }
 
 /// What is not given stays as it is.
@@ -111,29 +119,34 @@ pub struct Restore {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BackupCommand {
     /// Fails unless the node has a recent restic.
-    CheckProgram,
+    CheckProgram(#[serde(skip)] Reply<()>),
     /// Writes to and reads from the repository of definitions.
-    Probe(Access),
-    /// Returns a [`Backup`].
-    Create(Option<VolumeId>),
-    Prune(Option<VolumeId>),
+    #[serde(with = "newtype")]
+    Probe(Access, Reply<()>),
+    #[serde(with = "newtype")]
+    Create(Option<VolumeId>, Reply<Option<Backup>>),
+    #[serde(with = "newtype")]
+    Prune(Option<VolumeId>, Reply<Option<Backup>>),
     /// Deletes all backups of a volume.
-    Remove(VolumeId),
+    #[serde(with = "newtype")]
+    Remove(VolumeId, Reply<()>),
     /// Restores into a temporary volume, and compares the digests.
-    Verify(Access, Backup),
+    Verify(Access, Backup, #[serde(skip)] Reply<()>),
     /// Restores all files, or a member's, into the import that is open on this link.
-    Stage(Access, Backup, Option<Name>),
+    Stage(Access, Backup, Option<Name>, #[serde(skip)] Reply<()>),
     /// Restores one path in place. Returns where the replaced file is kept, if there was one.
     RestorePath {
         access: Access,
         backup: Backup,
         volume: VolumeId,
         path: String,
+        #[serde(skip)]
+        reply: Reply<Option<String>>,
     },
     /// Adds the images and deployed files of these snapshots to the node's.
-    Load(Access, Attachments),
+    Load(Access, Attachments, #[serde(skip)] Reply<()>),
     /// Returns the [`Backup`] of a volume's part of a restore point.
-    Upload(VolumeId, Upload),
+    Upload(VolumeId, Upload, #[serde(skip)] Reply<Option<Backup>>),
 }
 
 /// A volume's part of a restore point, which its master is to back up.

@@ -6,6 +6,8 @@ use flocker_base::{Name, ServiceId};
 use flocker_model::exec::LogQuery;
 use serde::{Deserialize, Serialize};
 
+use crate::reply::{Reply, newtype};
+
 /// How a plan begins the source of a mount of local files.
 pub const DEPLOYED_FILES: &str = "deployed files";
 /// A stop timeout lasts this long unless the client renews it, so that it ends with its command.
@@ -32,11 +34,12 @@ pub enum NodeTask {
     /// The log of one instance, with times.
     Log(ServiceId, LogQuery),
     /// Sends a signal to an instance's first process.
-    Signal(ServiceId, String),
+    Signal(ServiceId, String, #[serde(skip)] Reply<()>),
     /// Waits until Docker no longer has the container with this id.
-    AwaitRemoval(String),
+    #[serde(with = "newtype")]
+    AwaitRemoval(String, Reply<()>),
     /// Sets or clears the seconds that replace these services' `stop_grace_period`.
-    StopTimeout(Vec<Name>, Option<u32>),
+    StopTimeout(Vec<Name>, Option<u32>, #[serde(skip)] Reply<()>),
 }
 
 /// The parts of an inventory that are sent only on request.

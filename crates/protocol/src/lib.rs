@@ -7,6 +7,7 @@
 //!
 //! The coordinator decides. It sends commands to the other ends, and relays the record stream of
 //! [`flocker_replicate::transfer`] from one to another. Each end undoes its unfinished work when its link closes.
+//! Each request and command names the type of its [`reply`].
 
 #![allow(missing_docs, reason = "this crate is internal")]
 #![cfg_attr(
@@ -34,6 +35,7 @@ pub mod map_repair;
 pub mod messages;
 pub mod pairs;
 pub mod releases;
+pub mod reply;
 pub mod restore_points;
 pub mod run;
 pub mod style;

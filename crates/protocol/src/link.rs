@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use flocker_api::{ApiError, Duplex};
+use flocker_restic::Update;
 use flocker_tasks::SpawnBoxed as _;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::messages::{Command, Message, Outcome, Signal};
+use crate::backup::BackupCommand;
+use crate::messages::{Command, Message, Signal};
+use crate::reply::{Encoded, Outcome, Reply};
 
 /// The frames that wait in each direction.
 const QUEUE: usize = 8;
@@ -58,18 +59,6 @@ impl Signaller {
     pub fn offer(&self, signal: Signal) {
         drop(self.0.try_send(Frame::Message(Box::new(Message::Signal(signal)))));
     }
-}
-
-pub fn encode(value: impl Serialize) -> Outcome {
-    serde_json::to_value(value)
-        .map_err(|error| ApiError::internal(format!("cannot encode a reply: {error}")))
-}
-
-pub fn decode<T: DeserializeOwned>(outcome: Outcome) -> Result<T, ApiError> {
-    serde_json::from_value(outcome?).map_err(|error| {
-        ApiError::internal(format!("invalid reply: {error}"))
-            .hint("compare the versions: flocker version, flocker node ls")
-    })
 }
 
 impl Link {
@@ -121,15 +110,17 @@ impl Link {
     }
 
     /// Runs a command at the other end. One that is still running there is cancelled first.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn ask<T: DeserializeOwned, C: Into<Command>>(
         &mut self,
-        command: Command,
+        command: impl FnOnce(Reply<T>) -> C,
         within: Duration,
     ) -> Result<T, ApiError> {
-        decode(self.ask_untyped(command, within).await)
+        let reply = Reply::default();
+        let command = command(reply).into();
+        reply.decode(self.exchange(command, within).await)
     }
 
-    async fn ask_untyped(&mut self, command: Command, within: Duration) -> Outcome {
+    async fn exchange(&mut self, command: Command, within: Duration) -> Outcome {
         let asking = async {
             self.begin(command).await?;
             self.reply().await
@@ -137,23 +128,25 @@ impl Link {
         timeout(within, asking).await.map_err(|_elapsed| self.late())?
     }
 
-    /// Runs a command that has its own time limits, and passes on what it [reports](Self::reporter).
-    pub async fn follow<U: DeserializeOwned>(
+    /// Runs a backup's command, which has its own time limits, and passes on what it [reports](Self::reporter).
+    pub async fn follow<T: DeserializeOwned>(
         &mut self,
-        command: Command,
-        report: impl Fn(U) + Send,
-    ) -> Outcome {
+        command: impl FnOnce(Reply<T>) -> BackupCommand,
+        report: impl Fn(Update) + Send,
+    ) -> Result<T, ApiError> {
+        let reply = Reply::default();
+        let command = Command::Backup(Box::new(command(reply)));
         self.begin(command).await?;
         loop {
             match self.data_or_reply().await {
                 Ok(data) => serde_json::from_slice(&data).into_iter().for_each(&report),
-                Err(reply) => return reply,
+                Err(outcome) => return reply.decode(outcome),
             }
         }
     }
 
     /// Sends the progress of the current command, unless the link is busy.
-    pub fn reporter<U: Serialize>(&self) -> impl Fn(U) + Send + Sync + use<U> {
+    pub fn reporter(&self) -> impl Fn(Update) + Send + Sync + use<> {
         let out = self.out.clone();
         move |update| {
             drop(serde_json::to_vec(&update).map(|data| out.try_send(Frame::Data(data.into()))));
@@ -254,11 +247,24 @@ impl Link {
 }
 
 /// Passes the data that one command sends to another that takes it, and returns both replies.
-pub async fn relay(
+pub async fn relay<S: DeserializeOwned, R: DeserializeOwned, C: Into<Command>, D: Into<Command>>(
+    (from, send): (&mut Link, impl FnOnce(Reply<S>) -> C),
+    (to, receive): (&mut Link, impl FnOnce(Reply<R>) -> D),
+    progress: impl FnMut(u64) + Send,
+) -> Result<(S, R), ApiError> {
+    let send_reply = Reply::default();
+    let receive_reply = Reply::default();
+    let send = send(send_reply).into();
+    let receive = receive(receive_reply).into();
+    let (sent, received) = pass_data((from, send), (to, receive), progress).await?;
+    Ok((send_reply.decode(Ok(sent))?, receive_reply.decode(Ok(received))?))
+}
+
+async fn pass_data(
     (from, send): (&mut Link, Command),
     (to, receive): (&mut Link, Command),
     mut progress: impl FnMut(u64) + Send,
-) -> Result<(Value, Value), ApiError> {
+) -> Result<(Encoded, Encoded), ApiError> {
     to.begin(receive).await?;
     from.begin(send).await?;
     let (out, stalled) = (to.out.clone(), [from.late(), to.late()]);

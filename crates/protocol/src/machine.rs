@@ -17,8 +17,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
 use crate::compose::{self, Stopped, Survey};
-use crate::link::{Link, encode, on_thread};
-use crate::messages::{Command, MachineCommand, Outcome, Place, Query, Written};
+use crate::link::{Link, on_thread};
+use crate::messages::{Command, MachineCommand, Place, Query, Written};
+use crate::reply::Outcome;
 use crate::{docker_volume, new_path, of_docker, of_transfer};
 
 const ARCHIVE_BUFFER: usize = 256 * 1024;
@@ -98,67 +99,68 @@ impl Machine {
         self.check(&command)?;
         let has_docker = async || self.socket.clone().await.is_some();
         match command {
-            MachineCommand::Identify | MachineCommand::Survey(_) if !has_docker().await => {
-                encode(())
+            MachineCommand::Identify(reply) if !has_docker().await => reply.encode(None),
+            MachineCommand::Survey(_, reply) if !has_docker().await => reply.encode(None),
+            MachineCommand::Identify(reply) => {
+                reply.encode(Some(self.docker().await?.identity().await.map_err(of_docker)?))
             }
-            MachineCommand::Identify => {
-                encode(self.docker().await?.identity().await.map_err(of_docker)?)
+            MachineCommand::Survey(query, reply) => reply.encode(Some(self.survey(&query).await?)),
+            MachineCommand::Measure { place, is_idle, reply } => {
+                reply.encode(link.unless_cancelled(self.measure(&place, is_idle)).await?)
             }
-            MachineCommand::Survey(query) => encode(self.survey(&query).await?),
-            MachineCommand::Measure { place, is_idle } => {
-                encode(link.unless_cancelled(self.measure(&place, is_idle)).await?)
+            MachineCommand::Send { number, place, is_last, reply } => {
+                reply.encode(self.send(link, number, &place, is_last).await?)
             }
-            MachineCommand::Send { number, place, is_last } => {
-                encode(self.send(link, number, &place, is_last).await?)
+            MachineCommand::Receive { place, name, reply } => {
+                reply.encode(self.receive(link, place, name).await?)
             }
-            MachineCommand::Receive { place, name } => {
-                encode(self.receive(link, place, name).await?)
-            }
-            MachineCommand::Stop(project) => encode(self.stop(project).await?),
-            MachineCommand::HandOver => {
+            MachineCommand::Stop(project, reply) => reply.encode(self.stop(project).await?),
+            MachineCommand::HandOver(reply) => {
                 if let Some((project, _)) = &self.stopped {
                     Stopped::verify(&self.docker().await?, project).await?;
                 }
                 self.forget()?;
                 self.is_handed_over = true;
-                encode(())
+                reply.encode(())
             }
-            MachineCommand::Restart => encode(self.restart().await?),
-            MachineCommand::TagImage { id, image } => {
+            MachineCommand::Restart(reply) => reply.encode(self.restart().await?),
+            MachineCommand::TagImage { id, image, reply } => {
                 let pin = ImagePin { id, ..ImagePin::default() };
                 let tagged = self.images().await?.tag(&pin.id, &pin.name(&image)).await;
-                encode(
-                    tagged
-                        .map_err(|why| ApiError::internal(format!("cannot tag {image}: {why}")))?,
-                )
+                tagged.map_err(|why| ApiError::internal(format!("cannot tag {image}: {why}")))?;
+                reply.encode(())
             }
-            MachineCommand::SendImage { id, image } => {
+            MachineCommand::SendImage { id, image, reply } => {
                 let name = ImagePin { id, ..ImagePin::default() }.name(&image);
-                encode(crate::image::send(&self.images().await?, &name, link).await?)
+                reply.encode(crate::image::send(&self.images().await?, &name, link).await?)
             }
-            MachineCommand::ReceiveImage => {
-                encode(crate::image::receive(&self.images().await?, link).await?)
+            MachineCommand::ReceiveImage(reply) => {
+                reply.encode(crate::image::receive(&self.images().await?, link).await?)
             }
         }
     }
 
     fn check(&self, command: &MachineCommand) -> Result<(), ApiError> {
         let Some(grant) = &self.grant else { return Ok(()) };
-        let own = grant.project.as_ref();
+        let granted = grant.project.as_ref();
         let is_allowed = match command {
             MachineCommand::Measure { place, .. } | MachineCommand::Send { place, .. } => {
                 grant.readable.contains(place)
             }
             MachineCommand::Receive { place, .. } => grant.writable.as_ref() == Some(place),
-            MachineCommand::Survey(query) => own.is_some_and(|own| {
-                own.project == query.project && own.names.is_superset(&query.names)
+            MachineCommand::Survey(query, _) => granted.is_some_and(|granted| {
+                granted.project == query.project && granted.names.is_superset(&query.names)
             }),
-            MachineCommand::Stop(project) => own.is_some_and(|own| own.project == *project),
+            MachineCommand::Stop(project, _) => {
+                granted.is_some_and(|granted| granted.project == *project)
+            }
             MachineCommand::TagImage { id, .. } | MachineCommand::SendImage { id, .. } => {
                 self.image_ids.contains(id)
             }
-            MachineCommand::ReceiveImage => false,
-            MachineCommand::Identify | MachineCommand::HandOver | MachineCommand::Restart => true,
+            MachineCommand::ReceiveImage(_) => false,
+            MachineCommand::Identify(_)
+            | MachineCommand::HandOver(_)
+            | MachineCommand::Restart(_) => true,
         };
         let text =
             "the agent asked for something on this machine that the command does not involve";

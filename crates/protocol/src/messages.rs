@@ -4,21 +4,23 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use flocker_api::{ApiError, Progress, ProjectRequest, Schema};
+use flocker_api::{Progress, ProjectRequest, ReleaseReply, Schema, VolumeChanged};
 use flocker_base::{Head, Name, VolumeId};
 use flocker_manifest::project::{Project, VolumeSource};
 use flocker_replicate::Guid;
 use flocker_replicate::transfer::Totals;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::backup::{BackupCommand, BackupRequest};
+use crate::compose::{Stopped, Survey};
+use crate::lifecycle::Lifecycle;
+use crate::pairs::{Copies, CopiesOf, FromReplica};
+use crate::releases::{Rollback, RolledBack};
+use crate::reply::{Outcome, Reply, newtype};
+use crate::restore_points::{PointEntry, PointRequest};
 
 /// How agents since release 0.3 refuse a request that they do not know.
 pub const UNKNOWN_REQUEST: &str = "the agent did not get a valid request";
-
-/// A reply, or the outcome of a request. Whoever asked knows its type.
-pub type Outcome = Result<Value, ApiError>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -52,13 +54,15 @@ pub enum Signal {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Looks for Docker Compose before a deployment. Returns an [`Inspection`].
+    /// Looks for Docker Compose before a deployment.
     Inspect {
         project: Project,
         is_plan: bool,
         options: TakeoverOptions,
+        #[serde(skip)]
+        reply: Reply<Inspection>,
     },
-    /// Deploys a project on Docker Compose's data. Returns a [`flocker_api::ProjectReply`].
+    /// Deploys a project on Docker Compose's data.
     TakeOver {
         request: ProjectRequest,
         /// The project's directory on the client's machine.
@@ -67,31 +71,38 @@ pub enum Request {
         /// The writable relative paths that exist on the client's machine and have no bundle.
         local: BTreeSet<Name>,
         ready_within_ms: u64,
+        #[serde(skip)]
+        reply: Reply<ReleaseReply>,
     },
-    /// Returns a [`Transferred`].
     Import {
         volume: Name,
         member: Option<Name>,
         from: Location,
         restart: bool,
+        #[serde(skip)]
+        reply: Reply<Transferred>,
     },
-    /// Exports the current state, or a snapshot or branch. Returns a [`Transferred`].
+    /// Exports the current state, or a snapshot or branch.
     Export {
         volume: Name,
         member: Option<Name>,
         snapshot: Option<String>,
         to: Location,
+        #[serde(skip)]
+        reply: Reply<Transferred>,
     },
     Backup(BackupRequest),
-    /// Returns a [`crate::releases::RolledBack`].
-    Rollback(crate::releases::Rollback),
-    RestorePoint(crate::restore_points::PointRequest),
+    #[serde(with = "newtype")]
+    Rollback(Rollback, Reply<RolledBack>),
+    #[serde(with = "newtype")]
+    RestorePoint(PointRequest, Reply<PointEntry>),
     /// Returns the names of the services that were changed.
-    Lifecycle(crate::lifecycle::Lifecycle),
-    /// Returns [`crate::pairs::Copies`].
-    Copies(crate::pairs::CopiesOf),
-    /// Returns a [`flocker_api::VolumeChanged`].
-    FromReplica(crate::pairs::FromReplica),
+    #[serde(with = "newtype")]
+    Lifecycle(Lifecycle, Reply<Vec<Name>>),
+    #[serde(with = "newtype")]
+    Copies(CopiesOf, Reply<Copies>),
+    #[serde(with = "newtype")]
+    FromReplica(FromReplica, Reply<VolumeChanged>),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -194,31 +205,71 @@ pub enum Command {
     Backup(Box<BackupCommand>),
 }
 
+impl From<MachineCommand> for Command {
+    fn from(command: MachineCommand) -> Self {
+        Self::Machine(command)
+    }
+}
+
+impl From<VolumeCommand> for Command {
+    fn from(command: VolumeCommand) -> Self {
+        Self::Volume(command)
+    }
+}
+
 /// For a node or for the client's machine.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MachineCommand {
     /// Returns the identity of its Docker, if it has one.
-    Identify,
-    /// Returns a [`crate::compose::Survey`], if it has a Docker.
-    Survey(Query),
-    /// Returns [`Totals`]. With `is_idle`, no running container may write there.
-    Measure { place: Place, is_idle: bool },
-    /// Streams what has changed since the previous command with this number, and returns [`Totals`].
-    Send { number: usize, place: Place, is_last: bool },
-    /// Takes a stream, and returns [`Written`]. A single file in an archive is called `name`.
-    Receive { place: Place, name: Name },
-    /// Stops a Compose project until the link closes. Returns [`crate::compose::Stopped`].
-    Stop(Name),
+    Identify(#[serde(skip)] Reply<Option<String>>),
+    /// Searches its Docker, if it has one.
+    #[serde(with = "newtype")]
+    Survey(Query, Reply<Option<Survey>>),
+    /// Counts the files and bytes. With `is_idle`, no running container may write there.
+    Measure {
+        place: Place,
+        is_idle: bool,
+        #[serde(skip)]
+        reply: Reply<Totals>,
+    },
+    /// Streams what has changed since the previous command with this number.
+    Send {
+        number: usize,
+        place: Place,
+        is_last: bool,
+        #[serde(skip)]
+        reply: Reply<Totals>,
+    },
+    /// Takes a stream. A single file in an archive is called `name`.
+    Receive {
+        place: Place,
+        name: Name,
+        #[serde(skip)]
+        reply: Reply<Written>,
+    },
+    /// Stops a Compose project until the link closes.
+    #[serde(with = "newtype")]
+    Stop(Name, Reply<Stopped>),
     /// The project stays stopped when the link closes.
-    HandOver,
+    HandOver(#[serde(skip)] Reply<()>),
     /// Undoes `Stop`.
-    Restart,
+    Restart(#[serde(skip)] Reply<()>),
     /// Gives the image with this id its pinned name as a version of `image`.
-    TagImage { id: String, image: String },
+    TagImage {
+        id: String,
+        image: String,
+        #[serde(skip)]
+        reply: Reply<()>,
+    },
     /// Streams it under that name.
-    SendImage { id: String, image: String },
+    SendImage {
+        id: String,
+        image: String,
+        #[serde(skip)]
+        reply: Reply<()>,
+    },
     /// Loads such a stream.
-    ReceiveImage,
+    ReceiveImage(#[serde(skip)] Reply<()>),
 }
 
 /// What a survey looks for.
@@ -239,21 +290,36 @@ pub struct Query {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// Returns whether the master has files in the volume, or in this member.
-    HasData { volume: VolumeId, member: Option<Name> },
+    HasData {
+        volume: VolumeId,
+        member: Option<Name>,
+        #[serde(skip)]
+        reply: Reply<bool>,
+    },
     /// Waits until the volume's removed services have stopped.
-    AwaitStopped(VolumeId),
+    #[serde(with = "newtype")]
+    AwaitStopped(VolumeId, Reply<()>),
     /// Locks the volume for an import.
-    Open(Import),
-    /// Takes one pass for this path below the import's root, and returns [`Totals`].
-    Receive(String),
+    #[serde(with = "newtype")]
+    Open(Import, Reply<()>),
+    /// Takes one pass for this path below the import's root.
+    #[serde(with = "newtype")]
+    Receive(String, Reply<Totals>),
     /// Takes a snapshot and sends it to the replicas. Returns warnings.
-    Replicate(VolumeId),
+    #[serde(with = "newtype")]
+    Replicate(VolumeId, Reply<Vec<String>>),
     /// Completes the import, and returns the branch that keeps the previous data, if there was any.
-    Commit,
+    Commit(#[serde(skip)] Reply<Option<String>>),
     /// Undoes an import that is not complete.
-    Abort,
+    Abort(#[serde(skip)] Reply<()>),
     /// Streams a snapshot, by default a new one, and returns its head.
-    Export { volume: VolumeId, member: Option<Name>, snapshot: Option<Guid> },
+    Export {
+        volume: VolumeId,
+        member: Option<Name>,
+        snapshot: Option<Guid>,
+        #[serde(skip)]
+        reply: Reply<Option<Head>>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

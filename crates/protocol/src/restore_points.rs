@@ -4,7 +4,6 @@ use flocker_api::Schema;
 use flocker_base::Name;
 use serde::{Deserialize, Serialize};
 
-/// Each returns the point's [`PointEntry`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PointRequest {
     Create { project: Name, name: Option<String> },

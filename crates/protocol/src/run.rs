@@ -12,7 +12,7 @@ use flocker_model::exec::{Order, Overrides};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Answered with a [`Defined`], or with `None` while images are being fetched.
+/// Asks for the definition that a run would have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Define {
     pub project: Name,

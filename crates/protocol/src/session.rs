@@ -1,5 +1,6 @@
 //! The requests of Compose's commands. A session begins with one in a frame of JSON, and continues with the
 //! messages of [`flocker_api::attach`]. An agent passes it on to the node that it concerns.
+//! A request with a [`Reply`] is answered with one document of JSON, and the others with a stream.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,7 +8,7 @@ use std::io;
 use flocker_api::attach::{MOST_BYTES, Said, hear};
 use flocker_api::{ApiError, Duplex, ErrorCode};
 use flocker_base::{Name, ServiceId, WallTime};
-use flocker_documents::isolation::Restrictions;
+use flocker_documents::isolation::{Isolated, Restrictions};
 use flocker_manifest::SecretValue;
 use flocker_model::Condition;
 use flocker_model::exec::{CopyEnd, LogQuery, Order, Overrides, Process};
@@ -17,7 +18,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::control::{Change, Extras, LastExit, NodeTask};
 use crate::exchange::Place;
-use crate::run::{Define, Start};
+use crate::reply::{Reply, newtype};
+use crate::run::{Define, Defined, Start};
 
 /// The largest document that answers a request.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
@@ -26,22 +28,32 @@ pub const UPGRADE_ENDED: u8 = 1;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Answered with an [`Inventory`].
+    /// Describes these services, and their containers on all nodes.
     Inspect {
         services: Vec<Name>,
         processes: bool,
         #[serde(default)]
         extras: Extras,
+        #[serde(skip)]
+        reply: Reply<Inventory>,
     },
-    /// Answered with the receiver's own [`Container`]s.
+    /// Lists only the receiver's containers.
     InspectNode {
         services: Vec<Name>,
         processes: bool,
         #[serde(default)]
         extras: Extras,
+        #[serde(skip)]
+        reply: Reply<Vec<Container>>,
     },
     /// Answered with the receiver's name.
-    Pull { image: String, platform: Option<String>, logins: BTreeMap<String, SecretValue> },
+    Pull {
+        image: String,
+        platform: Option<String>,
+        logins: BTreeMap<String, SecretValue>,
+        #[serde(skip)]
+        reply: Reply<Name>,
+    },
     /// A log with times, from wherever the service is.
     Log { service: Name, node: Option<Name>, query: LogQuery },
     /// The receiver's own: that of a service, or else of this instance.
@@ -49,20 +61,36 @@ pub enum Request {
     /// `container` is a node and an id there. `hops` counts the agents that have passed it on.
     Enter { service: Name, container: Option<(Name, ServiceId)>, action: Action, hops: u8 },
     /// Answered with warnings.
-    Control { project: Name, services: Vec<Name>, change: Change },
+    Control {
+        project: Name,
+        services: Vec<Name>,
+        change: Change,
+        #[serde(skip)]
+        reply: Reply<Vec<String>>,
+    },
     /// Passed on to that node.
     OnNode { node: Name, task: NodeTask },
-    /// Defines a container for `compose run`.
-    Define(Box<Define>),
+    /// Defines a container for `compose run`. Answered with `None` while images are being fetched.
+    #[serde(with = "newtype")]
+    Define(Box<Define>, Reply<Option<Defined>>),
     /// Runs it.
     Run(Box<Start>),
     /// Continues with the operations of [`crate::exchange`].
     Exchange { place: Place, is_relayed: bool },
     /// Lifts these restrictions of one project or of all. Answered with those that remain.
-    Isolation { project: Option<Name>, lift: Restrictions },
+    Isolation {
+        project: Option<Name>,
+        lift: Restrictions,
+        #[serde(skip)]
+        reply: Reply<Vec<Isolated>>,
+    },
     /// Records that a node is being upgraded. After an empty answer the client sends [`UPGRADE_HEARTBEAT`]s and
     /// then [`UPGRADE_ENDED`]. Without a node it only replaces the record of an interrupted upgrade.
-    Upgrade { node: Option<Name> },
+    Upgrade {
+        node: Option<Name>,
+        #[serde(skip)]
+        reply: Reply<()>,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -200,8 +228,11 @@ impl Request {
     }
 }
 
-/// Reads the document that answers a request.
-pub async fn answer<T: DeserializeOwned>(mut stream: impl Duplex) -> Result<T, ApiError> {
+/// Reads the document that answers the request with this [`Reply`].
+pub async fn answer<T: DeserializeOwned>(
+    mut stream: impl Duplex,
+    _: Reply<T>,
+) -> Result<T, ApiError> {
     let mut document = Vec::new();
     loop {
         match hear(&mut stream).await.map_err(broken)? {

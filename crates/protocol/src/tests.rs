@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::backup::{BackupCommand, BackupList, BackupRequest};
 use crate::control::NodeTask;
-use crate::link::{decode, encode};
 use crate::messages::{MachineCommand, Message, Request, Transferred, VolumeCommand, Written};
+use crate::reply::Reply;
 use crate::session;
 
 /// The long values that several messages share.
@@ -71,7 +71,8 @@ fn assert_variants<T: Serialize + DeserializeOwned>(lines: &str) {
 fn assert_reply<T: Serialize + DeserializeOwned>(document: &str) {
     let text = format!(r#"{{"Reply":{{"Ok":{document}}}}}"#);
     let Ok(Message::Reply(outcome)) = serde_json::from_str(&text) else { panic!("{text}") };
-    let outcome = encode(decode::<T>(outcome).unwrap());
+    let reply = Reply::<T>::default();
+    let outcome = reply.encode(reply.decode(outcome).unwrap());
     assert_eq!(serde_json::to_string(&Message::Reply(outcome)).unwrap(), text);
 }
 

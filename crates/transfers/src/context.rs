@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use flocker_protocol::backup::{BackupCommand, BackupRequest};
 use flocker_protocol::link::Link;
-use flocker_protocol::messages::Outcome;
+use flocker_protocol::reply::Outcome;
 use flocker_releases::context::ReleaseContext;
 use flocker_snapshots::import::Session;
 

@@ -8,9 +8,10 @@ use flocker_agent::volume::staging;
 use flocker_api::{ApiError, Duplex, ErrorCode};
 use flocker_base::{StoreId, VolumeId};
 use flocker_protocol::compose;
-use flocker_protocol::link::{Link, encode};
+use flocker_protocol::link::Link;
 use flocker_protocol::machine::Machine;
-use flocker_protocol::messages::{Command, Outcome, VolumeCommand};
+use flocker_protocol::messages::{Command, VolumeCommand};
+use flocker_protocol::reply::Outcome;
 use flocker_snapshots::export;
 use flocker_snapshots::import::{Session, on_disk, writable};
 use flocker_tasks::supervisor::Supervisor;
@@ -84,38 +85,43 @@ async fn run(
 ) -> Outcome {
     let not_open = || ApiError::internal("no import is in progress");
     match command {
-        VolumeCommand::HasData { volume, member } => {
+        VolumeCommand::HasData { volume, member, reply } => {
             let (_, root) = writable(cx, volume).await?;
-            encode(on_disk(&root, move |root| staging::has_data(root, member.as_ref())).await?)
+            let has_data = on_disk(&root, move |root| staging::has_data(root, member.as_ref()));
+            reply.encode(has_data.await?)
         }
-        VolumeCommand::AwaitStopped(volume) => encode(await_stopped(cx, volume).await?),
-        VolumeCommand::Open(_) if import.is_some() => Err(ApiError::internal("an import is open")),
-        VolumeCommand::Open(wanted) => {
+        VolumeCommand::AwaitStopped(volume, reply) => {
+            reply.encode(await_stopped(cx, volume).await?)
+        }
+        VolumeCommand::Open(..) if import.is_some() => Err(ApiError::internal("an import is open")),
+        VolumeCommand::Open(wanted, reply) => {
             *import = Some(Session::open(cx, wanted).await?);
-            encode(())
+            reply.encode(())
         }
-        VolumeCommand::Receive(path) => {
-            encode(import.as_ref().ok_or_else(not_open)?.receive(link, path).await?)
+        VolumeCommand::Receive(path, reply) => {
+            reply.encode(import.as_ref().ok_or_else(not_open)?.receive(link, path).await?)
         }
-        VolumeCommand::Replicate(volume) => {
+        VolumeCommand::Replicate(volume, reply) => {
             if let Some(session) = import {
                 session.snapshot().await?;
                 session.pause().await;
             }
-            encode(link.unless_cancelled(async { Ok(replicate(cx, volume).await) }).await?)
+            reply.encode(link.unless_cancelled(async { Ok(replicate(cx, volume).await) }).await?)
         }
-        VolumeCommand::Commit => encode(import.take().ok_or_else(not_open)?.commit().await?),
-        VolumeCommand::Abort => {
+        VolumeCommand::Commit(reply) => {
+            reply.encode(import.take().ok_or_else(not_open)?.commit().await?)
+        }
+        VolumeCommand::Abort(reply) => {
             if let Some(session) = import.take() {
                 session.abort().await;
             }
-            encode(())
+            reply.encode(())
         }
-        VolumeCommand::Export { volume, member, snapshot } => {
+        VolumeCommand::Export { volume, member, snapshot, reply } => {
             if snapshot.is_none() {
                 link.unless_cancelled(await_stopped(cx, volume)).await?;
             }
-            encode(export::stream(cx, link, volume, member, snapshot).await?)
+            reply.encode(export::stream(cx, link, volume, member, snapshot).await?)
         }
     }
 }

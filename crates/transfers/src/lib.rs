@@ -18,15 +18,16 @@ use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::lookup::require_member;
 use flocker_agent::context::{Context, admission};
 use flocker_agent::volume::pending_edits::master_of;
-use flocker_api::{ApiError, Duplex, ErrorCode, Progress, StepState};
+use flocker_api::{ApiError, Duplex, ErrorCode, Progress, StepState, VolumeChanged};
 use flocker_base::clock::millis;
-use flocker_base::{BootTime, StoreId, VolumeId};
+use flocker_base::{BootTime, Name, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::lifecycle::Lifecycle;
-use flocker_protocol::link::{self, Link, Signaller, encode};
-use flocker_protocol::messages::{Command, Outcome, Request, Signal, UNKNOWN_REQUEST};
+use flocker_protocol::link::{self, Link, Signaller};
+use flocker_protocol::messages::{Command, Request, Signal, UNKNOWN_REQUEST};
 use flocker_protocol::pairs::FromReplica;
-use flocker_protocol::releases::Rollback;
+use flocker_protocol::releases::{Rollback, RolledBack};
+use flocker_protocol::reply::{Outcome, Reply};
 use flocker_releases::deployment::project_rollback;
 use flocker_releases::{lifecycle, rollout};
 use flocker_replicate::transfer::Totals;
@@ -173,36 +174,44 @@ impl Coordinator {
     async fn run(&mut self, request: Request) -> Outcome {
         require_member(&self.cx)?;
         match request {
-            Request::Inspect { project, is_plan, options } => {
-                encode(self.inspect(&project, is_plan, &options).await?)
+            Request::Inspect { project, is_plan, options, reply } => {
+                reply.encode(self.inspect(&project, is_plan, &options).await?)
             }
-            Request::TakeOver { request, directory, options, local, ready_within_ms } => {
+            Request::TakeOver { request, directory, options, local, ready_within_ms, reply } => {
                 let within = Duration::from_millis(ready_within_ms).min(24 * WORK_TIMEOUT);
-                encode(
+                reply.encode(
                     Box::pin(self.take_over(request, directory, &options, &local, within)).await?,
                 )
             }
-            Request::RestorePoint(request) => encode(
+            Request::RestorePoint(request, reply) => reply.encode(
                 Box::pin(flocker_releases::restore_point::requests::run(&self.cx, request)).await?,
             ),
             Request::Backup(request) => {
                 Arc::clone(&self.cx.backups).coordinate(self, request).await
             }
-            Request::Lifecycle(request) => Box::pin(self.lifecycle(&request)).await,
-            Request::Copies(of) => encode(Box::pin(pairs::copies(&self.cx, &of)).await?),
-            Request::FromReplica(request) => Box::pin(self.replace_primary(request)).await,
-            Request::Rollback(request) => Box::pin(self.roll_back(request)).await,
-            Request::Import { volume, member, from, restart } => {
-                admission::volume(&self.cx, &volume).await?;
-                encode(self.import(&volume, member, from, restart).await?)
+            Request::Lifecycle(request, reply) => {
+                reply.encode(Box::pin(self.lifecycle(&request)).await?)
             }
-            Request::Export { volume, member, snapshot, to } => {
-                encode(self.export(&volume, member, snapshot, to).await?)
+            Request::Copies(of, reply) => {
+                reply.encode(Box::pin(pairs::copies(&self.cx, &of)).await?)
+            }
+            Request::FromReplica(request, reply) => {
+                reply.encode(Box::pin(self.replace_primary(request)).await?)
+            }
+            Request::Rollback(request, reply) => {
+                reply.encode(Box::pin(self.roll_back(request)).await?)
+            }
+            Request::Import { volume, member, from, restart, reply } => {
+                admission::volume(&self.cx, &volume).await?;
+                reply.encode(self.import(&volume, member, from, restart).await?)
+            }
+            Request::Export { volume, member, snapshot, to, reply } => {
+                reply.encode(self.export(&volume, member, snapshot, to).await?)
             }
         }
     }
 
-    async fn lifecycle(&self, request: &Lifecycle) -> Outcome {
+    async fn lifecycle(&self, request: &Lifecycle) -> Result<Vec<Name>, ApiError> {
         let operation = unless(self.abandoned.clone(), lifecycle::begin(&self.cx, request)).await?;
         let (steps, mut reported) = mpsc::channel(64);
         let working = async {
@@ -215,11 +224,11 @@ impl Coordinator {
                 self.user.send(Signal::Step(step)).await;
             }
         };
-        encode(tokio::join!(working, reporting).0?)
+        tokio::join!(working, reporting).0
     }
 
     /// Once it has begun, it runs to its end whatever becomes of the client.
-    async fn roll_back(&self, request: Rollback) -> Outcome {
+    async fn roll_back(&self, request: Rollback) -> Result<RolledBack, ApiError> {
         let (steps, mut reported) = mpsc::channel(64);
         let working = async move { project_rollback::run(&self.cx, request, &steps).await };
         let reporting = async {
@@ -227,11 +236,11 @@ impl Coordinator {
                 self.user.send(Signal::Step(step)).await;
             }
         };
-        encode(tokio::join!(working, reporting).0?)
+        tokio::join!(working, reporting).0
     }
 
     /// Once it has begun, it runs to its end whatever becomes of the client.
-    async fn replace_primary(&self, request: FromReplica) -> Outcome {
+    async fn replace_primary(&self, request: FromReplica) -> Result<VolumeChanged, ApiError> {
         let (steps, mut reported) = mpsc::channel(64);
         let working = async move { pairs::from_replica(&self.cx, request, &steps).await };
         let reporting = async {
@@ -239,7 +248,7 @@ impl Coordinator {
                 self.user.send(Signal::Step(step)).await;
             }
         };
-        encode(tokio::join!(working, reporting).0?)
+        tokio::join!(working, reporting).0
     }
 
     /// Opens another link to a node. The client has only one.
@@ -249,25 +258,25 @@ impl Coordinator {
         Ok(self.links.len() - 1)
     }
 
-    /// Relays a stream with a progress bar. `bar` has its text, and the bytes before it and in all.
-    async fn relay<S: DeserializeOwned, R: DeserializeOwned>(
+    /// Relays a stream with a progress bar. The bar shows `text`, and counts from `before` to `total` bytes.
+    async fn relay<S: DeserializeOwned, R: DeserializeOwned, C: Into<Command>, D: Into<Command>>(
         &mut self,
-        (from, send): (End, Command),
-        (to, receive): (End, Command),
+        (from, send): (End, impl FnOnce(Reply<S>) -> C),
+        (to, receive): (End, impl FnOnce(Reply<R>) -> D),
         (text, before, total): (&str, u64, u64),
     ) -> Result<(S, R), ApiError> {
         let ends = self.links.get_disjoint_mut([from, to]);
         let [from, to] = ends.map_err(|error| ApiError::internal(error.to_string()))?;
-        let (user, mut next) = (&self.user, self.cx.now());
+        let user = &self.user;
+        let mut next = self.cx.now();
         let progress = |bytes: u64| {
             if user.cx.now() >= next {
                 next = user.cx.now() + PROGRESS_INTERVAL;
-                let (text, done) = (text.to_owned(), before + bytes);
-                user.signals.offer(Signal::Bytes { text, done, total });
+                let done = before + bytes;
+                user.signals.offer(Signal::Bytes { text: text.to_owned(), done, total });
             }
         };
-        let (sent, received) = link::relay((from, send), (to, receive), progress).await?;
-        Ok((link::decode(Ok(sent))?, link::decode(Ok(received))?))
+        link::relay((from, send), (to, receive), progress).await
     }
 
     fn name_of(&self, site: Site) -> String {
@@ -300,10 +309,10 @@ pub async fn connect(
 }
 
 /// Runs one short command on a node.
-async fn ask_node<T: DeserializeOwned>(
+async fn ask_node<T: DeserializeOwned, C: Into<Command>>(
     cx: &Arc<TransferContext>,
     node: StoreId,
-    command: Command,
+    command: impl FnOnce(Reply<T>) -> C,
 ) -> Result<T, ApiError> {
     let mut tasks = JoinSet::new();
     connect(cx, node, &mut tasks).await?.ask(command, ANSWER_TIMEOUT).await

@@ -20,7 +20,7 @@ use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::model::VolumeSpec;
 use flocker_plan::deploy::project::unit;
 use flocker_protocol::compose::{RETIRED_SUFFIX, Stopped, normalized};
-use flocker_protocol::messages::{Command, Import, MachineCommand, TakeoverOptions, VolumeCommand};
+use flocker_protocol::messages::{Import, MachineCommand, TakeoverOptions, VolumeCommand};
 use flocker_records::annotations::TAKEN_OVER;
 use flocker_releases::deployment::projects::{self, Origin};
 use flocker_replicate::transfer::Totals;
@@ -146,8 +146,7 @@ impl Coordinator {
         .await?;
         progress.is_committed = true;
         for target in progress.targets.values() {
-            let commit = Command::Volume(VolumeCommand::Commit);
-            self.links[*target].ask::<Option<String>>(commit, WORK_TIMEOUT).await?;
+            self.links[*target].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
         }
         self.hand_over(progress).await?;
         progress.is_deployed = true;
@@ -186,7 +185,7 @@ impl Coordinator {
     /// Fails with `Busy` if Docker Compose runs again. It can be repeated.
     async fn hand_over(&mut self, progress: &Progress) -> Result<(), ApiError> {
         let Some(compose) = progress.compose else { return Ok(()) };
-        self.links[compose].ask(Command::Machine(MachineCommand::HandOver), WORK_TIMEOUT).await
+        self.links[compose].ask(MachineCommand::HandOver, WORK_TIMEOUT).await
     }
 
     fn record_success(
@@ -238,16 +237,12 @@ impl Coordinator {
             let pool_bytes =
                 volumes.values().filter(|other| other.1 == *node).map(|other| other.2).sum();
             let mode = prepared.mode(name);
-            let open = VolumeCommand::Open(Import {
-                volume: spec.id,
-                mode,
-                bytes: *bytes,
-                pool_bytes,
-                takes_turn: false,
-            });
+            let import =
+                Import { volume: spec.id, mode, bytes: *bytes, pool_bytes, takes_turn: false };
+            let open = |reply| VolumeCommand::Open(import, reply);
             let target = self.open(Site::Node(*node)).await?;
             progress.targets.insert((*name).clone(), target);
-            self.links[target].ask::<()>(Command::Volume(open), WORK_TIMEOUT).await?;
+            self.links[target].ask(open, WORK_TIMEOUT).await?;
             progress.volumes.insert((*name).clone(), spec.id);
         }
         Ok(())
@@ -282,7 +277,7 @@ impl Coordinator {
         let mut stopped = Stopped::default();
         if let Some(machine) = machine {
             let compose = *progress.compose.insert(self.open(machine.site).await?);
-            let stop = Command::Machine(MachineCommand::Stop(project.clone()));
+            let stop = |reply| MachineCommand::Stop(project.clone(), reply);
             stopped = self.links[compose].ask(stop, WORK_TIMEOUT).await?;
         }
         if containers.is_some() {
@@ -309,15 +304,12 @@ impl Coordinator {
             .step(step, StepState::Started, format!("reading {} source(s)", tasks.len()))
             .await;
         for (number, Task { copy, source, .. }) in tasks.iter().enumerate() {
-            let send = MachineCommand::Send { number, place: copy.place.clone(), is_last };
-            let receive = Command::Volume(VolumeCommand::Receive(copy.path.clone()));
+            let send =
+                |reply| MachineCommand::Send { number, place: copy.place.clone(), is_last, reply };
+            let receive = |reply| VolumeCommand::Receive(copy.path.clone(), reply);
             let (place, target) = (copy.place.to_string(), progress.targets[&copy.volume]);
-            let relaying = self.relay(
-                (*source, Command::Machine(send)),
-                (target, receive),
-                (&place, bytes, total),
-            );
-            let (sent, written): (Totals, Totals) = relaying.await?;
+            let relaying = self.relay((*source, send), (target, receive), (&place, bytes, total));
+            let (sent, written) = relaying.await?;
             (files, bytes) = (files + sent.files, bytes + sent.bytes);
             if is_last || step == "copy" {
                 self.user.warn(shortcomings(&place, sent, written)).await;
@@ -332,9 +324,8 @@ impl Coordinator {
     async fn replicate(&mut self, progress: &Progress) -> Result<(), ApiError> {
         for (name, target) in &progress.targets {
             self.user.step("replicate", StepState::Started, format!("volume {name}")).await;
-            let replicate = Command::Volume(VolumeCommand::Replicate(progress.volumes[name]));
-            let warnings: Vec<String> =
-                self.links[*target].ask(replicate, REPLICATE_TIMEOUT).await?;
+            let replicate = |reply| VolumeCommand::Replicate(progress.volumes[name], reply);
+            let warnings = self.links[*target].ask(replicate, REPLICATE_TIMEOUT).await?;
             self.user.warn(warnings).await;
         }
         Ok(())

@@ -3,8 +3,7 @@
 use flocker_agent::catalog::browse::find;
 use flocker_agent::context::lookup::find_volume;
 use flocker_api::{ApiError, ErrorCode};
-use flocker_base::{Head, Name};
-use flocker_protocol::messages::Command::{Machine, Volume};
+use flocker_base::Name;
 use flocker_protocol::messages::{
     Import, Location, MachineCommand, Mode, Place, Transferred, VolumeCommand, Written,
 };
@@ -18,15 +17,15 @@ use crate::{
 impl Coordinator {
     /// Finds the machine of a location. The agent acts for a client on its own machine: it has root's rights.
     async fn locate(&mut self, location: &Location) -> Result<(Site, String), ApiError> {
-        let identify = || Machine(MachineCommand::Identify);
         let site = match (&location.node, &location.place) {
             (None, Place::Archive | Place::Path(_)) => {
                 return Ok((Site::Client, location.place.to_string()));
             }
             (None, Place::DockerVolume(_)) => {
-                let theirs: Option<String> =
-                    self.links[CLIENT].ask(identify(), ANSWER_TIMEOUT).await?;
-                let own = ask_node(&self.cx, self.cx.me, identify()).await.ok().flatten();
+                let theirs =
+                    self.links[CLIENT].ask(MachineCommand::Identify, ANSWER_TIMEOUT).await?;
+                let own =
+                    ask_node(&self.cx, self.cx.me, MachineCommand::Identify).await.ok().flatten();
                 if theirs.is_none() || theirs == own {
                     Site::Node(self.cx.me)
                 } else {
@@ -66,29 +65,27 @@ impl Coordinator {
         let source = self.open(site).await?;
         let target = self.open(Site::Node(master(&self.cx, id)?)).await?;
         let received = unless(self.abandoned.clone(), async {
-            let measure = MachineCommand::Measure { place: from.place.clone(), is_idle: true };
-            let Totals { bytes, .. } =
-                self.links[source].ask(Machine(measure), WORK_TIMEOUT).await?;
+            let measure =
+                |reply| MachineCommand::Measure { place: from.place.clone(), is_idle: true, reply };
+            let Totals { bytes, .. } = self.links[source].ask(measure, WORK_TIMEOUT).await?;
             let mode = Mode::Replace { member: member.clone(), restart };
             let import = Import { volume: id, mode, bytes, pool_bytes: bytes, takes_turn: true };
-            let open = VolumeCommand::Open(import);
-            self.links[target].ask::<()>(Volume(open), WORK_TIMEOUT).await?;
+            let open = |reply| VolumeCommand::Open(import, reply);
+            self.links[target].ask(open, WORK_TIMEOUT).await?;
             let send =
-                Machine(MachineCommand::Send { number: 0, place: from.place, is_last: true });
-            let receive = Volume(VolumeCommand::Receive(String::new()));
+                |reply| MachineCommand::Send { number: 0, place: from.place, is_last: true, reply };
+            let receive = |reply| VolumeCommand::Receive(String::new(), reply);
             self.relay((source, send), (target, receive), ("importing", 0, bytes)).await
         });
-        let (sent, written): (Totals, Totals) = match received.await {
+        let (sent, written) = match received.await {
             Ok(totals) => totals,
             Err(error) => {
                 // If the master is out of reach, it cleans up by itself.
-                drop(
-                    self.links[target].ask::<()>(Volume(VolumeCommand::Abort), WORK_TIMEOUT).await,
-                );
+                drop(self.links[target].ask(VolumeCommand::Abort, WORK_TIMEOUT).await);
                 return Err(with_hint(error, "nothing was imported"));
             }
         };
-        let kept = self.links[target].ask(Volume(VolumeCommand::Commit), WORK_TIMEOUT).await?;
+        let kept = self.links[target].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
         self.user.warn(shortcomings(&shown, sent, written)).await;
         let (volume, Totals { files, bytes, .. }) = (listed.spec.name.clone(), written);
         Ok(Transferred { volume, member, place: shown, files, bytes, head: None, kept })
@@ -129,12 +126,13 @@ impl Coordinator {
         let (source, target) = (self.open(Site::Node(holder)).await?, self.open(site).await?);
         let (snapshot, name) =
             (chosen.as_ref().map(|info| info.guid), member.as_ref().unwrap_or(&volume));
-        let send = Volume(VolumeCommand::Export { volume: id, member: member.clone(), snapshot });
-        let receive = Machine(MachineCommand::Receive { place: to.place, name: name.clone() });
+        let send =
+            |reply| VolumeCommand::Export { volume: id, member: member.clone(), snapshot, reply };
+        let receive =
+            |reply| MachineCommand::Receive { place: to.place, name: name.clone(), reply };
         let abandoned = self.abandoned.clone();
         let relaying = self.relay((source, send), (target, receive), ("exporting", 0, 0));
-        let (head, Written { totals, kept }): (Option<Head>, _) =
-            unless(abandoned, relaying).await?;
+        let (head, Written { totals, kept }) = unless(abandoned, relaying).await?;
         self.user.warn(shortcomings(&shown, Totals::default(), totals)).await;
         let (head, Totals { files, bytes, .. }) = (head.or(chosen.map(|info| info.head)), totals);
         Ok(Transferred { volume, member, place: shown, files, bytes, head, kept })

@@ -11,11 +11,11 @@ use std::time::Duration;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, VolumeId};
 use flocker_protocol::lifecycle::Lifecycle;
-use flocker_protocol::link::{self, Link};
+use flocker_protocol::link::Link;
 use flocker_protocol::machine::{Grant, Machine};
-use flocker_protocol::messages::{Command, Inspection, Place, Request, Signal, TakeoverOptions};
-use flocker_transfers::WORK_TIMEOUT;
-use flocker_transfers::connect;
+use flocker_protocol::messages::{Inspection, Place, Request, Signal, TakeoverOptions};
+use flocker_protocol::reply::Reply;
+use flocker_transfers::{WORK_TIMEOUT, connect};
 use futures_util::FutureExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -43,21 +43,22 @@ struct Seen<T> {
 /// Sends a request through the first node. Ctrl-C is pressed when the step `interrupt_at` begins.
 async fn request<T: DeserializeOwned>(
     cluster: &TestCluster,
-    request: Request,
+    request: impl FnOnce(Reply<T>) -> Request,
     grant: Grant,
     interrupt_at: &str,
 ) -> Seen<T> {
     let ((near, far), mut tasks) = (tokio::io::duplex(1 << 16), JoinSet::new());
     let (link, mut signals) = Link::over(near, "the agent", &mut tasks);
     let agent = link.signaller();
-    agent.send(Signal::Request(Box::new(request))).await;
+    let reply = Reply::default();
+    agent.send(Signal::Request(Box::new(request(reply)))).await;
     let follow = async {
         let mut text = String::new();
         loop {
             match signals.recv().await.expect("the request ends with an outcome") {
                 Signal::Done(outcome) => {
                     tasks.abort_all();
-                    return Seen { outcome: link::decode(outcome), text };
+                    return Seen { outcome: reply.decode(outcome), text };
                 }
                 Signal::Note(line) | Signal::Warning(line) => text = text + &line + "\n",
                 Signal::Step(step) if step.step == interrupt_at => {
@@ -80,18 +81,18 @@ async fn a_restart_of_a_service_that_is_never_ready_gives_way_to_its_repair() {
     let file =
         |command| format!("services: {{web: {{image: web, expose: [1], command: [{command}]}}}}");
     cluster.up(&file(crate::engine::fake::NEVER_READY)).await;
-    let restart = Request::Lifecycle(Lifecycle {
+    let restart = Lifecycle {
         project: name("test"),
         verb: flocker_protocol::lifecycle::Verb::Restart,
         services: Vec::new(),
         timeout_ms: None,
-    });
+    };
+    let restart = |reply| Request::Lifecycle(restart, reply);
     let repair = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         cluster.up(&file("serve")).await;
     };
-    let (seen, ()) =
-        tokio::join!(request::<Value>(&cluster, restart, Grant::default(), ""), repair);
+    let (seen, ()) = tokio::join!(request(&cluster, restart, Grant::default(), ""), repair);
     assert!(seen.outcome.unwrap_err().message.contains("given way"));
     cluster.settle().await;
     assert!(cluster.nodes[0].api.status_report().await.unwrap().operation_records.is_empty());

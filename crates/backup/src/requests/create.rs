@@ -42,11 +42,11 @@ pub(super) async fn run(user: &Reporter, selection: &Selection) -> Result<Vec<Ba
             }
         }
     }
-    let command = |subject: Option<VolumeId>| match subject
+    let command = |subject: Option<VolumeId>, reply| match subject
         .and_then(|volume| uploads.get_key_value(&volume))
     {
-        Some((volume, upload)) => BackupCommand::Upload(*volume, upload.clone()),
-        None => BackupCommand::Create(subject),
+        Some((volume, upload)) => BackupCommand::Upload(*volume, upload.clone(), reply),
+        None => BackupCommand::Create(subject, reply),
     };
     for some in volumes.chunks(MAX_AT_ONCE) {
         done.extend(

@@ -277,11 +277,12 @@ impl Coordinator<'_> {
             ..RestoredItem::new("path", &path, Action::Replace)
         };
         if !request.is_plan {
-            let command = BackupCommand::RestorePath {
+            let command = |reply| BackupCommand::RestorePath {
                 access: archive.access(),
                 backup: backup.clone(),
                 volume: volume.id,
                 path,
+                reply,
             };
             item.kept =
                 self.user.run_on(master(&self.cx, volume.id)?, command, "restoring").await?;

@@ -7,6 +7,7 @@ use flocker_agent::context::lookup::find_volume;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, StoreId};
 use flocker_protocol::backup::{BackupCommand, Enable, Enabled, Policy};
+use flocker_protocol::reply::Reply;
 use flocker_protocol::with_hint;
 use flocker_records::annotations::BACKUP_POLICY;
 use flocker_restic::{Access, Call, Key, Restic, ResticError};
@@ -39,12 +40,12 @@ pub(super) async fn enable(user: &Reporter, request: Enable) -> Result<Enabled, 
     let restic = crate::open(cx, access.clone(), crate::unobserved()).await?;
     let full = view.nodes().filter(|node| !node.removed && !node.witness).map(|node| node.store);
     let (live, down): (Vec<_>, Vec<_>) = full.partition(|node| cx.is_live(*node));
-    on_all(user, &live, || BackupCommand::CheckProgram).await?;
+    on_all(user, &live, BackupCommand::CheckProgram).await?;
     if is_new_key {
         store(cx, vec![BACKUP_UNSHOWN_KEY.set(&(), &seal(cx, &access.key)?)]).await?;
     }
     let is_created = create_or_open(cx, &restic).await?;
-    let probed = on_all(user, &live, || BackupCommand::Probe(access.clone())).await;
+    let probed = on_all(user, &live, |reply| BackupCommand::Probe(access.clone(), reply)).await;
     probed.map_err(|error| {
         with_hint(error, "every node must reach the same storage at that location")
     })?;
@@ -142,10 +143,10 @@ fn merge(cx: &Context, old: Option<&Settings>, request: Enable) -> Result<Access
 async fn on_all(
     user: &Reporter,
     nodes: &[StoreId],
-    command: impl Fn() -> BackupCommand + Sync,
+    command: impl Fn(Reply<()>) -> BackupCommand + Sync,
 ) -> Result<(), ApiError> {
     let run = async |node| {
-        let done = user.run_on::<()>(node, command(), "").await;
+        let done = user.run_on(node, &command, "").await;
         done.map_err(|error| ApiError {
             message: format!("node {node} cannot make backups: {error}"),
             ..error

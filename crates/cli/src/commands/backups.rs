@@ -7,10 +7,10 @@ use flocker_base::Name;
 use flocker_documents::isolation::Restrictions;
 use flocker_manifest::read_file;
 use flocker_protocol::backup::{
-    BackupList, BackupRequest, Enable, Enabled, Policy, Restore, Restored, Selection, Source,
+    BackupRequest, Enable, Enabled, Policy, Restore, Restored, Selection, Source,
 };
-use flocker_protocol::machine::Grant;
 use flocker_protocol::messages::Request;
+use flocker_protocol::reply::Reply;
 use flocker_restic::{Access, Credentials, Key, Location};
 use serde::de::DeserializeOwned;
 
@@ -26,7 +26,7 @@ use crate::output::{self, Ended};
 use crate::render::backups as render;
 
 pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Ended> {
-    let own = async |volume, usage| {
+    let selected = async |volume, usage| {
         select(context, volume, false, usage).await.map(|(selection, _)| selection)
     };
     let stored = async |args: args::Stored| {
@@ -36,39 +36,42 @@ pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Ended>
             source,
         ))
     };
-    let request = match command {
+    let list = match command {
         Backup::Enable(args) => return enable(context, args).await,
         Backup::Restore(args) => return restore(context, args).await,
         Backup::Rm(args) => return remove(context, args).await,
         Backup::Status => return status(context).await,
-        Backup::Disable => BackupRequest::Disable,
-        Backup::Set(args) => set(context, args).await?,
-        Backup::Create(args) => BackupRequest::Create(own(args.volume, Use::Change).await?),
-        Backup::Prune(args) => BackupRequest::Prune(own(args.volume, Use::Destroy).await?),
-        Backup::Ls(args) => {
-            stored(args).await.map(|(selection, source)| BackupRequest::List(selection, source))?
+        Backup::Set(args) => return set(context, args).await,
+        Backup::Disable => {
+            ask(context, BackupRequest::Disable).await?;
+            return status(context).await;
         }
-        Backup::Verify(args) => stored(args)
-            .await
-            .map(|(selection, source)| BackupRequest::Verify(selection, source))?,
+        Backup::Prune(args) => {
+            let selection = selected(args.volume, Use::Destroy).await?;
+            ask(context, |reply| BackupRequest::Prune(selection, reply)).await?;
+            return status(context).await;
+        }
+        Backup::Create(args) => {
+            let selection = selected(args.volume, Use::Change).await?;
+            ask(context, |reply| BackupRequest::Create(selection, reply)).await?
+        }
+        Backup::Ls(args) => {
+            let (selection, source) = stored(args).await?;
+            ask(context, |reply| BackupRequest::List(selection, source, reply)).await?
+        }
+        Backup::Verify(args) => {
+            let (selection, source) = stored(args).await?;
+            ask(context, |reply| BackupRequest::Verify(selection, source, reply)).await?
+        }
     };
-    if matches!(
-        request,
-        BackupRequest::Disable | BackupRequest::Set { .. } | BackupRequest::Prune(_)
-    ) {
-        ask::<serde_json::Value>(context, request).await?;
-        return status(context).await;
-    }
-    let list: BackupList = ask(context, request).await?;
     show(context, &render::list(&list, &context.style()), list)
 }
 
 async fn ask<T: DeserializeOwned>(
     context: &Context,
-    request: BackupRequest,
+    request: impl FnOnce(Reply<T>) -> BackupRequest,
 ) -> Result<T, ApiError> {
-    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
-    Box::pin(transfers::run(context, stream, Request::Backup(request), Grant::default())).await
+    transfers::ask(context, |reply| Request::Backup(request(reply))).await
 }
 
 fn show(
@@ -162,7 +165,7 @@ async fn status(context: &Context) -> Result<(), Ended> {
     show(context, &render::status(&status, &context.style()), status)
 }
 
-async fn set(context: &Context, args: args::Set) -> Result<BackupRequest, Ended> {
+async fn set(context: &Context, args: args::Set) -> Result<(), Ended> {
     let found = context.resolve(&args.volume, Use::Destroy).await?;
     let volume: Name = found.name()?;
     if found.has_siblings {
@@ -173,7 +176,8 @@ async fn set(context: &Context, args: args::Set) -> Result<BackupRequest, Ended>
         return Err(usage(text).hint(format!("to change the whole group, name /{volume}")).into());
     }
     let policy = Policy { every: args.schedule.every, keep: args.schedule.keep, off: args.off };
-    Ok(BackupRequest::Set { volume, policy, reset: args.default })
+    ask(context, |reply| BackupRequest::Set { volume, policy, reset: args.default, reply }).await?;
+    status(context).await
 }
 
 async fn enable(context: &Context, args: args::Enable) -> Result<(), Ended> {
@@ -184,7 +188,7 @@ async fn enable(context: &Context, args: args::Enable) -> Result<(), Ended> {
         policy: Policy { every: args.schedule.every, keep: args.schedule.keep, off: false },
         upload_limit: args.limit_upload,
     };
-    let done: Enabled = ask(context, BackupRequest::Enable(request)).await?;
+    let done = ask(context, |reply| BackupRequest::Enable(request, reply)).await?;
     show_key(context, done)?;
     Ok(ask(context, BackupRequest::KeyShown).await?)
 }
@@ -238,12 +242,14 @@ async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
         is_drill: args.drill,
         isolation,
     };
-    let request = if args.no_start {
-        BackupRequest::RestoreStopped(request)
-    } else {
-        BackupRequest::Restore(request)
+    let request = |reply| {
+        if args.no_start {
+            BackupRequest::RestoreStopped(request, reply)
+        } else {
+            BackupRequest::Restore(request, reply)
+        }
     };
-    let done: Restored = ask(context, request).await?;
+    let done = ask(context, request).await?;
     let outcome = require_complete(&done);
     show(context, &render::restored(&done, &context.style()), done)?;
     if args.all
@@ -304,7 +310,8 @@ async fn remove(context: &Context, args: args::Rm) -> Result<(), Ended> {
     if !args.yes {
         confirm(context, &format!("Delete all backups of volume {volume} for good?"))?;
     }
-    let list: BackupList =
-        ask(context, BackupRequest::Remove { volume: volume.clone(), project }).await?;
+    let list =
+        ask(context, |reply| BackupRequest::Remove { volume: volume.clone(), project, reply })
+            .await?;
     show(context, &format!("deleted {} backup(s) of volume {volume}\n", list.backups.len()), list)
 }

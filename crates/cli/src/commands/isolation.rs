@@ -4,6 +4,7 @@ use flocker_api::{ApiError, ErrorCode, Schema};
 use flocker_base::Name;
 use flocker_documents::isolation::{Isolated, Mark, Restrictions};
 use flocker_manifest::project::Project;
+use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Request, answer, broken};
 use serde::Serialize;
 
@@ -49,8 +50,9 @@ async fn ask(
     lift: Restrictions,
 ) -> Result<Vec<Isolated>, ApiError> {
     let asking = async {
-        let stream = session::open(context, &Request::Isolation { project, lift }).await?;
-        tokio::time::timeout(context.timeout().unwrap_or(READING), answer(stream))
+        let reply = Reply::default();
+        let stream = session::open(context, &Request::Isolation { project, lift, reply }).await?;
+        tokio::time::timeout(context.timeout().unwrap_or(READING), answer(stream, reply))
             .await
             .map_err(broken)?
     };

@@ -1,10 +1,8 @@
 //! `flocker service replace`.
 
-use flocker_api::{ApiError, ErrorCode, ReplaceRequest, VolumeChanged};
-use flocker_protocol::machine::Grant;
+use flocker_api::{ApiError, ErrorCode, ReplaceRequest};
 use flocker_protocol::messages::Request;
-use flocker_protocol::pairs::{Copies, CopiesOf, FromReplica};
-use serde::de::DeserializeOwned;
+use flocker_protocol::pairs::{CopiesOf, FromReplica};
 
 use super::scope::Use;
 use super::{
@@ -23,11 +21,6 @@ const REPLICAS_FOLLOW: &str = "warning: a read replica may discard its newer wri
 const QUESTION: &str = "If its node is only cut off, clients there can write to the old instance until it \
                         reconnects, and those writes become a branch. Continue?";
 
-async fn ask<T: DeserializeOwned>(context: &Context, request: Request) -> Result<T, ApiError> {
-    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
-    Box::pin(transfers::run(context, stream, request, Grant::default())).await
-}
-
 /// Prints the age of each copy before a prompt, and always for a fixed primary. Returns whether it is one.
 pub(super) async fn show_copies(
     context: &Context,
@@ -37,7 +30,7 @@ pub(super) async fn show_copies(
     if !will_prompt && (context.json() || context.quiet()) {
         return Ok(false);
     }
-    let copies: Copies = match ask(context, Request::Copies(of)).await {
+    let copies = match transfers::ask(context, |reply| Request::Copies(of, reply)).await {
         Ok(copies) => copies,
         Err(error) if error.code == ErrorCode::Interrupted => return Err(error),
         // An older agent cannot tell, and the command itself reports any other error.
@@ -94,13 +87,13 @@ async fn from_replica(context: &Context, args: &Replace) -> Result<(), Ended> {
     };
     let request = FromReplica { primary, replica, node: args.node.clone(), dry_run: false };
     let preview = FromReplica { dry_run: true, ..request.clone() };
-    let plan: VolumeChanged = ask(context, Request::FromReplica(preview)).await?;
+    let plan = transfers::ask(context, |reply| Request::FromReplica(preview, reply)).await?;
     if !args.yes {
         confirm(context, &format!("{}. {QUESTION}", plan.text))?;
     } else if !context.json() && !context.quiet() {
         output::note(&plan.text);
     }
-    let done: VolumeChanged = ask(context, Request::FromReplica(request)).await?;
+    let done = transfers::ask(context, |reply| Request::FromReplica(request, reply)).await?;
     if context.json() {
         return output::document(done);
     }

@@ -2,7 +2,6 @@
 
 use flocker_api::ApiError;
 use flocker_base::Name;
-use flocker_protocol::machine::Grant;
 use flocker_protocol::messages::Request;
 use flocker_protocol::restore_points::{PointEntry, PointRequest};
 
@@ -51,9 +50,7 @@ pub(super) async fn remove(
 }
 
 async fn ask(context: &Context, request: PointRequest) -> Result<PointEntry, ApiError> {
-    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
-    Box::pin(transfers::run(context, stream, Request::RestorePoint(request), Grant::default()))
-        .await
+    transfers::ask(context, |reply| Request::RestorePoint(request, reply)).await
 }
 
 fn show(context: &Context, text: &str, point: PointEntry) -> Result<(), Ended> {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use flocker_api::{ApiError, RollbackRequest};
 use flocker_base::Name;
-use flocker_protocol::machine::Grant;
 use flocker_protocol::messages::Request;
 use flocker_protocol::releases::{self, RolledBack};
 
@@ -83,8 +82,7 @@ async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
 }
 
 async fn send(context: &Context, request: releases::Rollback) -> Result<RolledBack, ApiError> {
-    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
-    Box::pin(transfers::run(context, stream, Request::Rollback(request), Grant::default())).await
+    transfers::ask(context, |reply| Request::Rollback(request, reply)).await
 }
 
 fn warn(report: &RolledBack) {

@@ -10,9 +10,10 @@ use flocker_api::{ApiError, Duplex, ErrorCode, ExportRequest, Exported};
 use flocker_base::Name;
 use flocker_engine::docker;
 use flocker_protocol::backup::BackupRequest;
-use flocker_protocol::link::{Link, Signaller, decode};
+use flocker_protocol::link::{Link, Signaller};
 use flocker_protocol::machine::{Grant, Machine};
-use flocker_protocol::messages::{Location, Outcome, Place, Request, Signal, Transferred};
+use flocker_protocol::messages::{Location, Place, Request, Signal, Transferred};
+use flocker_protocol::reply::{Outcome, Reply};
 use flocker_protocol::with_hint;
 use futures_util::FutureExt as _;
 use indicatif::HumanBytes;
@@ -45,16 +46,36 @@ pub(crate) fn too_old() -> ApiError {
         .hint("restart it with release 0.3 or later: see 'flocker version'")
 }
 
+/// Opens a transfer for a request that involves nothing on this machine, and runs it.
+pub(super) async fn ask<T: DeserializeOwned>(
+    context: &Context,
+    request: impl FnOnce(Reply<T>) -> Request,
+) -> Result<T, ApiError> {
+    let stream = open(context).await?.ok_or_else(too_old)?;
+    Box::pin(run(context, stream, request, Grant::default())).await
+}
+
 /// Sends a request, and serves the agent's commands for this machine until the request is done.
 pub(super) async fn run<T: DeserializeOwned>(
     context: &Context,
     stream: impl Duplex + 'static,
-    request: Request,
+    request: impl FnOnce(Reply<T>) -> Request,
     grant: Grant,
 ) -> Result<T, ApiError> {
+    let reply = Reply::default();
+    reply.decode(exchange(context, stream, request(reply), grant).await)
+}
+
+async fn exchange(
+    context: &Context,
+    stream: impl Duplex + 'static,
+    request: Request,
+    grant: Grant,
+) -> Outcome {
     let mut tasks = JoinSet::new();
     let (link, signals) = Link::over(stream, "the agent", &mut tasks);
-    let (agent, is_remote) = (link.signaller(), context.remote().is_some());
+    let agent = link.signaller();
+    let is_remote = context.remote().is_some();
     let socket = async move {
         let socket = local_docker_socket().await.filter(|socket| socket.exists())?;
         // On a node, the agent searches the same Docker with the rights that this user may lack.
@@ -63,7 +84,7 @@ pub(super) async fn run<T: DeserializeOwned>(
     // The agent undoes nothing of these, so Ctrl-C ends the command at once, with this hint.
     let hint = match request {
         Request::Inspect { .. } => Some(NOTHING_CHANGED),
-        Request::Rollback(_) | Request::RestorePoint(_) => Some(MAY_GO_ON),
+        Request::Rollback(..) | Request::RestorePoint(..) => Some(MAY_GO_ON),
         _ => None,
     };
     let termination = match hint {
@@ -87,13 +108,13 @@ pub(super) async fn run<T: DeserializeOwned>(
         (Err(error), Err(why)) => {
             Err(with_hint(error, &format!("Docker Compose may be stopped: {why}")))
         }
-        (outcome, _) => decode(outcome),
+        (outcome, _) => outcome,
     }
 }
 
 /// The agent finishes the other requests when the terminal is lost, as it does when the connection is.
 const fn is_ended_by_hangup(request: &Request) -> bool {
-    !matches!(request, Request::Lifecycle(_) | Request::Backup(BackupRequest::Restore(_)))
+    !matches!(request, Request::Lifecycle(..) | Request::Backup(BackupRequest::Restore(..)))
 }
 
 /// The signals that ask this process to end. Once they are listened to, none of them ends it by itself.
@@ -233,9 +254,8 @@ pub(super) async fn import(context: &Context, args: &VolumeImport) -> Result<(),
     };
     let grant = Grant { readable: vec![place.clone()], archive, ..Grant::default() };
     let from = Location { place, node: args.node.clone() };
-    let request = Request::Import { volume, member, from, restart: args.restart };
-    let done: Transferred =
-        run(context, open(context).await?.ok_or_else(too_old)?, request, grant).await?;
+    let request = |reply| Request::Import { volume, member, from, restart: args.restart, reply };
+    let done = run(context, open(context).await?.ok_or_else(too_old)?, request, grant).await?;
     let kept =
         done.kept.as_ref().map(|branch| format!("; its previous data is kept as branch {branch}"));
     let text = format!("imported {} from {} into {}", size(&done), done.place, subject(&done));
@@ -283,12 +303,12 @@ pub(super) async fn export(context: &Context, args: &VolumeExport) -> Result<(),
     let grant = Grant { writable: Some(place.clone()), archive, ..Grant::default() };
     let to = Location { place: place.clone(), node: args.node.clone() };
     let snapshot = args.snapshot.clone().or_else(|| args.branch.clone());
-    let request = Request::Export { volume, member, snapshot, to };
+    let request = |reply| Request::Export { volume, member, snapshot, to, reply };
     let stream = match stream {
         Some(stream) => stream,
         None => open(context).await?.ok_or(refusal)?,
     };
-    let mut done: Transferred = run(context, stream, request, grant).await?;
+    let mut done = run(context, stream, request, grant).await?;
     match (place, done.head, partial) {
         (Place::Path(into), Some(head), _) => {
             return show_directory(context, Exported { into, head });
@@ -374,7 +394,8 @@ mod tests {
 
     #[test]
     fn a_lost_terminal_does_not_end_a_restore() {
-        assert!(!is_ended_by_hangup(&Request::Backup(BackupRequest::Restore(Restore::default()))));
-        assert!(is_ended_by_hangup(&Request::Backup(BackupRequest::Disable)));
+        let restore = BackupRequest::Restore(Restore::default(), Reply::default());
+        assert!(!is_ended_by_hangup(&Request::Backup(restore)));
+        assert!(is_ended_by_hangup(&Request::Backup(BackupRequest::Disable(Reply::default()))));
     }
 }

@@ -62,7 +62,8 @@ pub(super) async fn run(compose: &Compose, command: Lifecycle) -> Result<(), End
             }
             let found = project.complete_survey(false).await?;
             for own in project.replicas(&found, &chosen).iter().filter_map(Replica::running) {
-                project.on_node(&own.node, NodeTask::Signal(own.id, signal.clone())).await?;
+                let task = |reply| NodeTask::Signal(own.id, signal.clone(), reply);
+                project.on_node(&own.node, task).await?;
             }
             Ok(())
         }
@@ -110,7 +111,8 @@ impl Project<'_> {
             containers.filter(|own| services.contains(&own.service)).map(|own| own.node).collect();
         let set = async |seconds: Option<u32>| {
             for node in &nodes {
-                self.on_node(node, NodeTask::StopTimeout(services.to_vec(), seconds)).await?;
+                let task = |reply| NodeTask::StopTimeout(services.to_vec(), seconds, reply);
+                self.on_node(node, task).await?;
             }
             Ok::<(), ApiError>(())
         };
@@ -249,7 +251,8 @@ async fn down(project: &Project<'_>, args: &Down) -> Result<(), Ended> {
     }
     for own in containers.iter().filter(|own| chosen.contains(&own.service) && !own.one_off) {
         let Some(id) = own.docker["id"].as_str() else { continue };
-        if project.on_node(&own.node, NodeTask::AwaitRemoval(id.to_owned())).await.is_err() {
+        let task = |reply| NodeTask::AwaitRemoval(id.to_owned(), reply);
+        if project.on_node(&own.node, task).await.is_err() {
             warn(&format!("the Docker of {} may still list stopped containers", own.node));
             break;
         }

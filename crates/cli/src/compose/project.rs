@@ -7,6 +7,7 @@ use flocker_base::Name;
 use flocker_manifest::loader;
 use flocker_model::PublishedPort;
 use flocker_protocol::control::{Change, Extras, NodeTask};
+use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Container, Definition, Inventory, Request, answer};
 
 use super::files::{self, Files, text};
@@ -174,17 +175,23 @@ impl<'a> Project<'a> {
     }
 
     async fn control(&self, services: Vec<Name>, change: Change) -> Result<(), ApiError> {
-        let request = Request::Control { project: self.name.clone(), services, change };
+        let reply = Reply::default();
+        let request = Request::Control { project: self.name.clone(), services, change, reply };
         let stream = session::open(&self.compose.context, &request).await?;
-        let warnings: Vec<String> = unless_interrupted(answer(stream), MAY_GO_ON).await?;
+        let warnings = unless_interrupted(answer(stream, reply), MAY_GO_ON).await?;
         warnings.iter().for_each(|warning| warn(warning));
         Ok(())
     }
 
-    pub(super) async fn on_node(&self, node: &Name, task: NodeTask) -> Result<(), ApiError> {
-        let request = Request::OnNode { node: node.clone(), task };
-        unless_interrupted(answer(session::open(&self.compose.context, &request).await?), MAY_GO_ON)
-            .await
+    pub(super) async fn on_node(
+        &self,
+        node: &Name,
+        task: impl FnOnce(Reply<()>) -> NodeTask,
+    ) -> Result<(), ApiError> {
+        let reply = Reply::default();
+        let request = Request::OnNode { node: node.clone(), task: task(reply) };
+        let stream = session::open(&self.compose.context, &request).await?;
+        unless_interrupted(answer(stream, reply), MAY_GO_ON).await
     }
 }
 

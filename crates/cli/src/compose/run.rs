@@ -5,6 +5,7 @@ use flocker_api::{ApiError, ErrorCode};
 use flocker_base::Name;
 use flocker_model::{PullPolicy, ServiceSpec};
 use flocker_protocol::control::Change;
+use flocker_protocol::reply::Reply;
 use flocker_protocol::run::{Define, Defined, Process, Start, append};
 use flocker_protocol::session::{Request, answer};
 
@@ -192,7 +193,7 @@ async fn prepare(
         Source::Named(name) => Some((name.clone(), volume.target.clone())),
         Source::Anonymous | Source::Path(_) => None,
     });
-    let request = Request::Define(Box::new(Define {
+    let define = Define {
         project: file.name().clone(),
         service: service.clone(),
         file: if present.contains(service) {
@@ -201,9 +202,11 @@ async fn prepare(
             None
         },
         volumes: named.collect(),
-    }));
+    };
+    let reply = Reply::default();
+    let request = Request::Define(Box::new(define), reply);
     let defined = loop {
-        let asking = answer::<Option<Defined>>(session::open(context, &request).await?);
+        let asking = answer(session::open(context, &request).await?, reply);
         match unless_interrupted(asking, NOTHING_CHANGED).await? {
             Some(defined) => break defined,
             None => compose.note(&format!(" Service {service} Pulling")),

@@ -8,7 +8,7 @@ use flocker_engine::docker::inventory::Container;
 use flocker_gossip::model::{ContainerSpec, EngineKind, ImagePin, PullPolicy};
 use flocker_plan::deploy::project::{Images, repository};
 use flocker_protocol::compose::normalized;
-use flocker_protocol::messages::{Command, MachineCommand};
+use flocker_protocol::messages::MachineCommand;
 use flocker_releases::deployment::{image_pins, project_images};
 
 use super::findings::Machine;
@@ -127,20 +127,28 @@ impl Coordinator {
             let pin = ImagePin { id: ran.image_id.clone(), ..ImagePin::default() };
             let name = pin.name(&spec.image);
             self.user.step("images", StepState::Started, format!("sending {name}")).await;
-            let tag = MachineCommand::TagImage { id: pin.id.clone(), image: spec.image.clone() };
-            self.links[CLIENT].ask::<()>(Command::Machine(tag), WORK_TIMEOUT).await?;
-            let send = MachineCommand::SendImage { id: pin.id, image: spec.image.clone() };
+            let tag = |reply| MachineCommand::TagImage {
+                id: pin.id.clone(),
+                image: spec.image.clone(),
+                reply,
+            };
+            self.links[CLIENT].ask(tag, WORK_TIMEOUT).await?;
+            let send =
+                |reply| MachineCommand::SendImage { id: pin.id, image: spec.image.clone(), reply };
             let target = self.open(Site::Node(node)).await?;
-            let receive = (target, Command::Machine(MachineCommand::ReceiveImage));
-            self.relay::<(), ()>((CLIENT, Command::Machine(send)), receive, (&name, 0, 0)).await?;
+            let receive = (target, MachineCommand::ReceiveImage);
+            self.relay((CLIENT, send), receive, (&name, 0, 0)).await?;
             // Another image store gives it another id.
             found = self.find(node, &name, false).await;
         }
         match found {
             Some(pin) if !is_plan => {
-                let tag =
-                    MachineCommand::TagImage { id: pin.id.clone(), image: spec.image.clone() };
-                ask_node::<()>(&cx, node, Command::Machine(tag)).await?;
+                let tag = |reply| MachineCommand::TagImage {
+                    id: pin.id.clone(),
+                    image: spec.image.clone(),
+                    reply,
+                };
+                ask_node(&cx, node, tag).await?;
                 // Only a name leads to the digest in its repository.
                 Ok(self.find(node, &pin.name(&spec.image), false).await.or(Some(pin)))
             }

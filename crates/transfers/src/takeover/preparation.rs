@@ -19,14 +19,13 @@ use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::mounts::{Content, MountChange};
 use flocker_plan::deploy::project::rules::{prefer_one_region, rules};
 use flocker_plan::deploy::project::{Images, Resolution, Resolved};
-use flocker_protocol::messages::{Command, MachineCommand, Mode, TakeoverOptions};
+use flocker_protocol::messages::{MachineCommand, Mode, TakeoverOptions};
 use flocker_protocol::with_hint;
 use flocker_releases::deployment::rules;
 use flocker_releases::deployment::{
     bundles, existing, image_pins, node_checks, project_images, projects, registry_logins,
 };
 use flocker_releases::services;
-use flocker_replicate::transfer::Totals;
 use futures_util::future::try_join_all;
 use indicatif::HumanBytes;
 
@@ -171,11 +170,14 @@ impl Coordinator {
                 Some(task) => task.source,
                 None => self.open(copy.site).await?,
             };
-            let measure = MachineCommand::Measure { place: copy.place.clone(), is_idle: false };
-            let size: Totals =
-                self.links[source].ask(Command::Machine(measure), WORK_TIMEOUT).await.map_err(
-                    |error| with_hint(error, "--no-take-over starts without Docker Compose's data"),
-                )?;
+            let measure = |reply| MachineCommand::Measure {
+                place: copy.place.clone(),
+                is_idle: false,
+                reply,
+            };
+            let size = self.links[source].ask(measure, WORK_TIMEOUT).await.map_err(|error| {
+                with_hint(error, "--no-take-over starts without Docker Compose's data")
+            })?;
             let from = format!("{from} ({} file(s), {})", size.files, HumanBytes(size.bytes));
             notes.extend(report_fill(&resolved.record, &copy, &from, &mut mounts));
             history.copied.extend((size.files > 0).then(|| copy.key.clone()));

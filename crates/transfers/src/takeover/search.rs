@@ -16,7 +16,7 @@ use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 use flocker_protocol::compose::{Survey, docker_name, query};
 use flocker_protocol::messages::{
-    Command, Inspection, MachineCommand, Query, THIS_MACHINE, TakeoverOptions, VolumeCommand,
+    Inspection, MachineCommand, Query, THIS_MACHINE, TakeoverOptions, VolumeCommand,
 };
 use flocker_records::annotations::{EXCHANGED, TAKEN_OVER};
 use flocker_records::projects;
@@ -34,7 +34,7 @@ async fn has_data(cx: &Arc<TransferContext>, name: &Name, member: Option<Name>) 
         return false;
     };
     let Ok(master) = master(cx, volume) else { return true };
-    let command = Command::Volume(VolumeCommand::HasData { volume, member });
+    let command = |reply| VolumeCommand::HasData { volume, member, reply };
     ask_node(cx, master, command).await.unwrap_or(true)
 }
 
@@ -192,8 +192,8 @@ impl Coordinator {
         let nodes = peers.map(|node| node.store).filter(|node| *node != here).chain(own).collect();
         let (mut machines, mut warnings) = self.survey_nodes(nodes, &query).await;
         if is_everywhere {
-            let survey = Command::Machine(MachineCommand::Survey(query));
-            match self.links[CLIENT].ask::<Option<Survey>>(survey, ANSWER_TIMEOUT).await {
+            let survey = |reply| MachineCommand::Survey(query, reply);
+            match self.links[CLIENT].ask(survey, ANSWER_TIMEOUT).await {
                 Ok(survey) => add_client(&mut machines, survey),
                 Err(error) => warnings.push(unsearched("this machine", &error.message)),
             }
@@ -221,8 +221,7 @@ impl Coordinator {
                 (_, false) => Ok(None),
                 (false, true) => Err(ApiError::internal("it is down")),
                 (true, true) => {
-                    ask_node(cx, node, Command::Machine(MachineCommand::Survey(query.clone())))
-                        .await
+                    ask_node(cx, node, |reply| MachineCommand::Survey(query.clone(), reply)).await
                 }
             };
             (Site::Node(node), name, survey)

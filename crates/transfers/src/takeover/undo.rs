@@ -11,7 +11,7 @@ use flocker_api::{ApiError, DownRequest, StepState};
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_plan::model::Decode as _;
-use flocker_protocol::messages::{Command, MachineCommand, VolumeCommand};
+use flocker_protocol::messages::{MachineCommand, VolumeCommand};
 use flocker_protocol::with_hint;
 use flocker_records::projects;
 use flocker_releases::deployment::project_removal;
@@ -53,9 +53,7 @@ impl Coordinator {
             outcome = Box::pin(self.remove_services(operation, project)).await;
         }
         if let (Some(compose), Ok(())) = (progress.compose, &outcome) {
-            outcome = self.links[compose]
-                .ask(Command::Machine(MachineCommand::Restart), WORK_TIMEOUT)
-                .await;
+            outcome = self.links[compose].ask(MachineCommand::Restart, WORK_TIMEOUT).await;
         }
         let state = match outcome {
             Err(why) if ran => {
@@ -97,8 +95,8 @@ impl Coordinator {
                 removed.clone()?;
             }
             let end = self.open(Site::Node(master(&self.cx, volume)?)).await?;
-            let wait = Command::Volume(VolumeCommand::AwaitStopped(volume));
-            self.links[end].ask::<()>(wait, WORK_TIMEOUT).await?;
+            let wait = |reply| VolumeCommand::AwaitStopped(volume, reply);
+            self.links[end].ask(wait, WORK_TIMEOUT).await?;
         }
         // A service whose master is down is removed later. It writes only to its volume, so it cannot harm the original.
         self.user.warn(removed.err().map(|error| error.message)).await;
@@ -112,11 +110,7 @@ impl Coordinator {
     ) -> Result<(), ApiError> {
         for target in progress.targets.values() {
             // A master that is out of reach cleans up by itself.
-            drop(
-                self.links[*target]
-                    .ask::<()>(Command::Volume(VolumeCommand::Abort), WORK_TIMEOUT)
-                    .await,
-            );
+            drop(self.links[*target].ask(VolumeCommand::Abort, WORK_TIMEOUT).await);
         }
         // A volume that existed before is empty again, unless it was committed.
         let committed = progress.volumes.keys().filter(|_| progress.is_committed);
@@ -150,8 +144,8 @@ impl Coordinator {
     ) -> Result<Vec<String>, ApiError> {
         let volume = find_volume(&self.cx, name)?.spec.id;
         let end = self.open(Site::Node(master(&self.cx, volume)?)).await?;
-        let probe = Command::Volume(VolumeCommand::HasData { volume, member: None });
-        self.links[end].ask::<bool>(probe, WORK_TIMEOUT).await?;
+        let probe = |reply| VolumeCommand::HasData { volume, member: None, reply };
+        self.links[end].ask(probe, WORK_TIMEOUT).await?;
         self.cx.until_map(|map| map.placement(&volume).is_some()).await;
         Ok(trash::remove(&self.cx, name, keep, false).await?.warnings)
     }

@@ -16,6 +16,7 @@ use flocker_gossip::model::ServiceSpec;
 use flocker_model::exec::Output;
 use flocker_plan::model::Decode as _;
 use flocker_protocol::control::{Extras, LastExit};
+use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Container, Definition, Inventory, Request, answer};
 use flocker_records::isolation;
 use flocker_records::lifecycle::{self, Phase, schedule};
@@ -44,11 +45,11 @@ pub(super) async fn everywhere(
         containers: own(cx, &services, processes, extras).await,
         silent: Vec::new(),
     };
-    let request = &Request::InspectNode { services, processes, extras };
+    let reply = Reply::default();
+    let request = &Request::InspectNode { services, processes, extras, reply };
     let limit = NODE_TIMEOUT + if extras.docker { DOCKER_TIMEOUT } else { Duration::ZERO };
     let ask = |node: StoreId| async move {
-        let asking =
-            async { answer::<Vec<Container>>(session::open(cx, node, request).await?).await };
+        let asking = async { answer(session::open(cx, node, request).await?, reply).await };
         (node, tokio::time::timeout(limit, asking).await)
     };
     let mut answers = stream::iter(cx.live_peers()).map(ask).buffer_unordered(MAX_NODES_ASKED);

@@ -23,7 +23,7 @@ pub(super) async fn serve(
 ) -> Result<(), ApiError> {
     let store = named(cx, &node)?;
     // The client's node needs it too, to know how long to wait for the stop.
-    if let NodeTask::StopTimeout(services, seconds) = &task {
+    if let NodeTask::StopTimeout(services, seconds, _) = &task {
         let (view, timeout) = (cx.map_view(), seconds.map(u64::from).map(Duration::from_secs));
         for service in services.iter().filter_map(|name| view.service_named(name)) {
             cx.services.runs.stops.set_timeout(service.spec.id, timeout, cx.now());
@@ -38,25 +38,27 @@ pub(super) async fn serve(
         relay(session::open(cx, store, &request).await?, stream).await;
         return Ok(());
     }
-    match task {
+    let reply = match task {
         NodeTask::Log(id, query) => {
             let send =
                 |said| async move { session::timed_log(cx, id, query, &said).await.map(drop) };
             deliver(stream, send).await;
             return Ok(());
         }
-        NodeTask::Signal(id, signal) => {
+        NodeTask::Signal(id, signal, reply) => {
             let sent = cx.engine.session(id, &Session::Signal(signal)).await;
             sent.map_err(|error| ApiError::internal(error.to_string()))?;
+            reply
         }
-        NodeTask::AwaitRemoval(id) => {
+        NodeTask::AwaitRemoval(id, reply) => {
             tokio::time::timeout(REMOVAL_TIMEOUT, until_removed(cx, &id))
                 .await
                 .map_err(broken)??;
+            reply
         }
-        NodeTask::StopTimeout(..) => {}
-    }
-    session::reply(stream, ()).await
+        NodeTask::StopTimeout(_, _, reply) => reply,
+    };
+    session::respond(stream, reply, ()).await
 }
 
 async fn until_removed(cx: &Context, id: &str) -> Result<(), ApiError> {

@@ -14,6 +14,7 @@ use flocker_agent::volume::one_off::{self, Slot};
 use flocker_base::{Name, ServiceId, StoreId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_model::exec::{CopyEnd, Input, LogQuery, Output};
+use flocker_protocol::reply::Reply;
 use flocker_protocol::run::Process;
 use flocker_protocol::session::{Action, Request, broken};
 use flocker_releases::context::ReleaseContext;
@@ -56,25 +57,27 @@ async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), Api
     let request = serde_json::from_slice(&frame.map_err(broken)?.map_err(broken)?);
     require_member(cx)?;
     match request.map_err(|error| broken(error).hint("compare the versions: flocker version"))? {
-        Request::Inspect { services, processes, extras } => {
-            reply(stream, inventory::everywhere(cx, services, processes, extras).await).await?;
+        Request::Inspect { services, processes, extras, reply } => {
+            respond(stream, reply, inventory::everywhere(cx, services, processes, extras).await)
+                .await?;
         }
-        Request::InspectNode { services, processes, extras } => {
-            reply(stream, inventory::own(cx, &services, processes, extras).await).await?;
+        Request::InspectNode { services, processes, extras, reply } => {
+            respond(stream, reply, inventory::own(cx, &services, processes, extras).await).await?;
         }
-        Request::Control { project, services, change } => {
-            reply(stream, Box::pin(control::run(cx, project, &services, change)).await?).await?;
+        Request::Control { project, services, change, reply } => {
+            respond(stream, reply, Box::pin(control::run(cx, project, &services, change)).await?)
+                .await?;
         }
         Request::OnNode { node, task } => super::node_task::serve(cx, node, task, stream).await?,
-        Request::Isolation { project, lift } => {
-            reply(stream, isolation::lift(cx, project.as_ref(), lift).await?).await?;
+        Request::Isolation { project, lift, reply } => {
+            respond(stream, reply, isolation::lift(cx, project.as_ref(), lift).await?).await?;
         }
-        Request::Pull { image, platform, logins } => {
+        Request::Pull { image, platform, logins, reply } => {
             pull(cx, &image, platform.as_deref(), &logins).await?;
-            reply(stream, &cx.name).await?;
+            respond(stream, reply, cx.name.clone()).await?;
         }
-        Request::Define(request) => {
-            reply(stream, Box::pin(run_definition::define(cx, *request)).await?).await?;
+        Request::Define(request, reply) => {
+            respond(stream, reply, Box::pin(run_definition::define(cx, *request)).await?).await?;
         }
         Request::Run(request) => Box::pin(run::start(cx, request, stream)).await?,
         Request::Exchange { place, is_relayed } => {
@@ -90,9 +93,9 @@ async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), Api
             deliver(stream, |said| async move { timed_log(cx, id, query, &said).await.map(drop) })
                 .await;
         }
-        Request::Upgrade { node } => {
+        Request::Upgrade { node, reply } => {
             upgrade::hold(cx, node, stream).await?;
-            reply(stream, ()).await?;
+            respond(stream, reply, ()).await?;
         }
         Request::Enter { service, container, action, hops } => {
             if hops == 0 && matches!(action, Action::Run { .. }) {
@@ -150,7 +153,12 @@ pub(super) async fn open(
     request.send(&mut stream).await.map(|()| stream)
 }
 
-pub(super) async fn reply(stream: &mut Stream, document: impl Serialize) -> Result<(), ApiError> {
+/// Ends the session with the document that the request's [`Reply`] calls for.
+pub(super) async fn respond<T: Serialize>(
+    stream: &mut Stream,
+    _: Reply<T>,
+    document: T,
+) -> Result<(), ApiError> {
     for piece in serde_json::to_vec(&document).map_err(broken)?.chunks(MOST_BYTES / 2) {
         say(stream, &Said::Out(Bytes::copy_from_slice(piece))).await.map_err(broken)?;
     }

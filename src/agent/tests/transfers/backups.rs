@@ -42,17 +42,19 @@ async fn start(regions: &[&str]) -> TestCluster {
 
 async fn ask<T: DeserializeOwned>(
     cluster: &TestCluster,
-    asked: BackupRequest,
+    asked: impl FnOnce(Reply<T>) -> BackupRequest,
 ) -> Result<T, ApiError> {
-    Box::pin(request(cluster, Request::Backup(asked), Grant::default(), "")).await.outcome
+    Box::pin(request(cluster, |reply| Request::Backup(asked(reply)), Grant::default(), ""))
+        .await
+        .outcome
 }
 
 async fn restore(cluster: &TestCluster, asked: &Restore) -> Result<Restored, ApiError> {
-    ask(cluster, BackupRequest::Restore(asked.clone())).await
+    ask(cluster, |reply| BackupRequest::Restore(asked.clone(), reply)).await
 }
 
 async fn back_up(cluster: &TestCluster, selection: Selection) -> Vec<Backup> {
-    ask::<BackupList>(cluster, BackupRequest::Create(selection)).await.unwrap().backups
+    ask(cluster, |reply| BackupRequest::Create(selection, reply)).await.unwrap().backups
 }
 
 fn access(location: &Path, key: &str) -> Access {
@@ -129,7 +131,7 @@ async fn shop_on(cluster: TestCluster, file: &str) -> (TestCluster, TempDir) {
     let enable =
         Enable { location: Some(access.location), key: Some(access.key), ..Enable::default() };
     assert_eq!(
-        ask::<Enabled>(&cluster, BackupRequest::Enable(enable)).await.unwrap().nodes.len(),
+        ask(&cluster, |reply| BackupRequest::Enable(enable, reply)).await.unwrap().nodes.len(),
         cluster.nodes.len()
     );
     (cluster, location)
@@ -170,7 +172,9 @@ async fn a_backup_of_format_1_is_restored_without_a_write_to_it_as_root() {
         "{again:?}"
     );
     let verified: BackupList =
-        ask(&cluster, BackupRequest::Verify(Selection::default(), all.source)).await.unwrap();
+        ask(&cluster, |reply| BackupRequest::Verify(Selection::default(), all.source, reply))
+            .await
+            .unwrap();
     assert_eq!(verified.backups.iter().filter(|backup| backup.content_digest.is_some()).count(), 2);
     assert_eq!(listing(), before);
 }
@@ -313,9 +317,14 @@ async fn a_service_without_its_data_stays_stopped_and_a_set_stays_apart_as_root(
     let (cluster, location) = shop(&SHOP.replace("volumes: {", set)).await;
     cluster.touch("node-2", "/state", "second");
     let policy = Policy { off: true, ..Policy::default() };
-    ask::<()>(&cluster, BackupRequest::Set { volume: name("uploads"), policy, reset: false })
-        .await
-        .unwrap();
+    ask(&cluster, |reply| BackupRequest::Set {
+        volume: name("uploads"),
+        policy,
+        reset: false,
+        reply,
+    })
+    .await
+    .unwrap();
     assert_eq!(back_up(&cluster, Selection::default()).await.len(), 4);
     assert_eq!(
         cluster.nodes[1].api.backups().await.unwrap().not_covered,
@@ -337,9 +346,14 @@ async fn a_service_without_its_data_stays_stopped_and_a_set_stays_apart_as_root(
 async fn retention_ignores_partial_backups_and_failures_reach_the_status_as_root() {
     let (cluster, location) = shop(SHOP).await;
     let policy = Policy { keep: "1".parse().ok(), ..Policy::default() };
-    ask::<()>(&cluster, BackupRequest::Set { volume: name("uploads"), policy, reset: false })
-        .await
-        .unwrap();
+    ask(&cluster, |reply| BackupRequest::Set {
+        volume: name("uploads"),
+        policy,
+        reset: false,
+        reply,
+    })
+    .await
+    .unwrap();
     back_up(&cluster, volume("uploads")).await;
     fill(&cluster, "two");
     let last = back_up(&cluster, volume("uploads")).await;
@@ -347,16 +361,18 @@ async fn retention_ignores_partial_backups_and_failures_reach_the_status_as_root
         location.path(),
         "echo | restic --no-cache -r volume-* backup --stdin --host flocker --tag flocker-format=1,files=2,bytes=9",
     );
-    ask::<Value>(&cluster, BackupRequest::Prune(Selection::default())).await.unwrap();
+    ask(&cluster, |reply| BackupRequest::Prune(Selection::default(), reply)).await.unwrap();
     let listed: BackupList =
-        ask(&cluster, BackupRequest::List(project(), Source::default())).await.unwrap();
+        ask(&cluster, |reply| BackupRequest::List(project(), Source::default(), reply))
+            .await
+            .unwrap();
     assert_eq!(listed.backups, last);
-    let remove = || BackupRequest::Remove { volume: name("uploads"), project: None };
-    assert_eq!(ask::<Value>(&cluster, remove()).await.unwrap_err().code, ErrorCode::Busy);
+    let remove = |reply| BackupRequest::Remove { volume: name("uploads"), project: None, reply };
+    assert_eq!(ask(&cluster, remove).await.unwrap_err().code, ErrorCode::Busy);
 
     // As if the shared directory were not mounted.
     shell(location.path(), "mkdir .away; mv * .away");
-    ask::<Value>(&cluster, BackupRequest::Create(Selection::default())).await.unwrap_err();
+    ask(&cluster, |reply| BackupRequest::Create(Selection::default(), reply)).await.unwrap_err();
     assert_eq!(shell(location.path(), "ls; mv .away/* ."), "");
     let problems = format!("{:?}", cluster.nodes[0].api.status().await.unwrap().attention);
     assert!(
@@ -376,7 +392,7 @@ async fn retention_ignores_partial_backups_and_failures_reach_the_status_as_root
     .await
     .unwrap();
     assert_eq!(read(&cluster, "found", "-[a]*").await.unwrap(), "two");
-    assert_eq!(ask::<BackupList>(&cluster, remove()).await.unwrap().backups, last);
+    assert_eq!(ask(&cluster, remove).await.unwrap().backups, last);
     assert_eq!(shell(location.path(), "find volume-*/data -type f"), "");
 }
 
@@ -387,12 +403,12 @@ async fn a_generated_key_is_returned_until_it_has_been_shown_as_root() {
         let asked =
             Enable { location: Some(access(location.path(), KEY).location), ..Enable::default() };
         let key =
-            ask::<Enabled>(&cluster, BackupRequest::Enable(asked)).await.unwrap().recovery_key;
+            ask(&cluster, |reply| BackupRequest::Enable(asked, reply)).await.unwrap().recovery_key;
         (key, cluster.nodes[0].api.status().await.unwrap().attention.len())
     };
     let (key, problems) = enable().await;
     assert!(key.is_some() && enable().await.0 == key);
-    ask::<()>(&cluster, BackupRequest::KeyShown).await.unwrap();
+    ask(&cluster, BackupRequest::KeyShown).await.unwrap();
     assert_eq!(enable().await, (None, problems - 1));
 }
 
@@ -433,10 +449,11 @@ async fn while_a_member_is_down_only_the_whole_project_is_restored_as_root() {
     let place = Place::Path(source.path().to_owned());
     let grant = Grant { readable: vec![place.clone()], ..Grant::default() };
     let from = flocker_protocol::messages::Location { place, node: None };
-    let import = Request::Import { volume: name("a"), member: None, from, restart: true };
+    let import =
+        |reply| Request::Import { volume: name("a"), member: None, from, restart: true, reply };
     for refusal in [
         restore(&cluster, &replace(volume("a"))).await.unwrap_err(),
-        Box::pin(request::<Value>(&cluster, import, grant, "")).await.outcome.unwrap_err(),
+        Box::pin(request(&cluster, import, grant, "")).await.outcome.unwrap_err(),
     ] {
         assert!(refusal.message.ends_with("while b is down"), "{refusal:?}");
     }
@@ -454,10 +471,11 @@ async fn an_emptied_location_is_noticed_although_nothing_has_changed_as_root() {
     shell(location.path(), "rm */snapshots/*");
     assert_eq!(back_up(&cluster, volume("uploads")).await.len(), 2, "with the definitions");
     shell(location.path(), "rm -r ./*");
-    let error = ask::<Value>(&cluster, BackupRequest::Create(volume("uploads"))).await.unwrap_err();
+    let error =
+        ask(&cluster, |reply| BackupRequest::Create(volume("uploads"), reply)).await.unwrap_err();
     assert!(error.hint.contains("backup enable"), "{error:?}");
     let status = cluster.nodes[0].api.backups().await.unwrap();
     assert!(status.repositories.iter().all(|row| row.age_ms.is_none()), "{status:?}");
-    ask::<Enabled>(&cluster, BackupRequest::Enable(Enable::default())).await.unwrap();
+    ask(&cluster, |reply| BackupRequest::Enable(Enable::default(), reply)).await.unwrap();
     assert_eq!(back_up(&cluster, project()).await.len(), 3);
 }

@@ -165,9 +165,13 @@ impl World {
             (value("--plan").is_some(), value("--interrupt=").unwrap_or(""));
         let local = project.storage.local_paths.keys().cloned().collect();
         let [first, second] = [(); 2].map(|()| Grant::for_project(&options.in_docker(&project)));
-        let inspect =
-            Request::Inspect { project: (*project).clone(), is_plan, options: options.clone() };
-        let Seen { outcome, text } = request::<Inspection>(&self.cluster, inspect, first, "").await;
+        let inspect = |reply| Request::Inspect {
+            project: (*project).clone(),
+            is_plan,
+            options: options.clone(),
+            reply,
+        };
+        let Seen { outcome, text } = request(&self.cluster, inspect, first, "").await;
         let adopt = value("--adopt").map(|_| true);
         let mut deployment =
             ProjectRequest { plan: is_plan, adopt, ..ProjectRequest::new(*project) };
@@ -175,12 +179,13 @@ impl World {
             Ok(Inspection { is_found: true, .. }) => {
                 let ready_within_ms = value("--timeout=").map_or(60_000, |ms| ms.parse().unwrap());
                 let directory = self.path("My_Shop").display().to_string();
-                let take_over = Request::TakeOver {
+                let take_over = |reply| Request::TakeOver {
                     request: deployment,
                     directory,
                     options,
                     local,
                     ready_within_ms,
+                    reply,
                 };
                 let seen: Seen<crate::api::ReleaseReply> =
                     request(&self.cluster, take_over, second, interrupt_at).await;
@@ -473,7 +478,7 @@ async fn compose_is_restarted_when_the_coordinator_or_its_own_agent_dies() {
     let (journal, kept) = (cx.takeover_journals().join("my-shop"), world.path("journal"));
     let mut tasks = JoinSet::new();
     let mut link = connect(coordinator, cx.me, &mut tasks).await.unwrap();
-    link.ask::<Value>(Command::Machine(Stop(name("my-shop"))), WORK_TIMEOUT).await.unwrap();
+    link.ask(|reply| Stop(name("my-shop"), reply), WORK_TIMEOUT).await.unwrap();
     fs::copy(&journal, &kept).unwrap();
     drop((tasks, link));
     eventually("the journal is gone", async || (!journal.exists()).then_some(())).await;
@@ -514,6 +519,6 @@ async fn filled(world: &World) -> BTreeSet<Name> {
     let loaded = loader::load(&Options { directory: world.path("My_Shop"), ..Options::default() });
     let Ok((Loaded::Project(project, _), _)) = loaded else { panic!("{loaded:?}") };
     let (grant, options) = (Grant::for_project(&project), TakeoverOptions::default());
-    let inspect = Request::Inspect { project: *project, is_plan: false, options };
-    request::<Inspection>(&world.cluster, inspect, grant, "").await.outcome.unwrap().filled
+    let inspect = |reply| Request::Inspect { project: *project, is_plan: false, options, reply };
+    request(&world.cluster, inspect, grant, "").await.outcome.unwrap().filled
 }

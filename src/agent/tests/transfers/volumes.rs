@@ -28,8 +28,13 @@ async fn import(
 ) -> Seen<Transferred> {
     let from = Location { place: grant.readable[0].clone(), node: None };
     let volume = name(if member.is_some() { "db-volumes" } else { "data" });
-    request(cluster, Request::Import { volume, member: member.map(name), from, restart }, grant, "")
-        .await
+    request(
+        cluster,
+        |reply| Request::Import { volume, member: member.map(name), from, restart, reply },
+        grant,
+        "",
+    )
+    .await
 }
 
 fn directory(path: &Path) -> Grant {
@@ -55,8 +60,14 @@ async fn export(
         ..Grant::default()
     };
     let to = Location { place: Place::Archive, node: None };
-    let export = Request::Export { volume: name(volume), member: member.map(name), snapshot, to };
-    request::<Transferred>(cluster, export, grant, "").await.outcome.unwrap();
+    let export = |reply| Request::Export {
+        volume: name(volume),
+        member: member.map(name),
+        snapshot,
+        to,
+        reply,
+    };
+    request(cluster, export, grant, "").await.outcome.unwrap();
     let mut bytes = Vec::new();
     file.rewind().and_then(|()| file.read_to_end(&mut bytes)).unwrap();
     bytes
@@ -126,9 +137,14 @@ async fn a_member_of_a_group_is_imported_and_exported_alone() {
     assert_eq!([names(&live.join("a")), names(&live.join("b"))], [["one"], ["one"]]);
 
     let from = Location { place: Place::Archive, node: None };
-    let whole = Request::Import { volume: name("db-volumes"), member: None, from, restart: true };
-    let error =
-        request::<Transferred>(&cluster, whole, archive(&first), "").await.outcome.unwrap_err();
+    let whole = |reply| Request::Import {
+        volume: name("db-volumes"),
+        member: None,
+        from,
+        restart: true,
+        reply,
+    };
+    let error = request(&cluster, whole, archive(&first), "").await.outcome.unwrap_err();
     assert!(error.message.contains("it is a group of volumes"), "{error:?}");
 }
 
@@ -136,9 +152,9 @@ async fn a_member_of_a_group_is_imported_and_exported_alone() {
 async fn the_client_reads_nothing_that_the_user_did_not_name() {
     let ((cluster, _), source) = (cluster("").await, tempfile::tempdir().unwrap());
     let from = Location { place: Place::Path(source.path().into()), node: None };
-    let import = Request::Import { volume: name("data"), member: None, from, restart: true };
-    let error =
-        request::<Transferred>(&cluster, import, Grant::default(), "").await.outcome.unwrap_err();
+    let import =
+        |reply| Request::Import { volume: name("data"), member: None, from, restart: true, reply };
+    let error = request(&cluster, import, Grant::default(), "").await.outcome.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotPermitted);
 }
 

@@ -13,7 +13,6 @@ use flocker_api::{ApiError, ErrorCode, StepState};
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::Edit;
 use flocker_protocol::backup::{Action, Attachments, BackupCommand, Policy};
-use flocker_protocol::messages::Command::Volume;
 use flocker_protocol::messages::{Import, Mode, VolumeCommand};
 use flocker_records::annotations::{BACKUP_OUTSIDE_POOL, BACKUP_POLICY, BACKUP_RESTORE};
 use flocker_records::restores;
@@ -93,11 +92,7 @@ impl Coordinator<'_> {
             unless(interrupted, Box::pin(self.download(op, task, plan, &mut staged))).await;
         if let Err(error) = downloaded {
             for (_, end) in staged {
-                drop(
-                    self.transfer.links[end]
-                        .ask::<()>(Volume(VolumeCommand::Abort), WORK_TIMEOUT)
-                        .await,
-                );
+                drop(self.transfer.links[end].ask(VolumeCommand::Abort, WORK_TIMEOUT).await);
             }
             // The step fails if another node has taken over.
             if op.current_step() == DOWNLOAD && op.step(DOWNLOAD).await.is_ok() {
@@ -119,7 +114,7 @@ impl Coordinator<'_> {
         }
         for (index, end) in staged {
             plan.report.items[index].kept =
-                self.transfer.links[end].ask(Volume(VolumeCommand::Commit), WORK_TIMEOUT).await?;
+                self.transfer.links[end].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
             let late = self.replicate_restored(end, plan.volumes[index].id).await?;
             unless_stalled(self.user.warn(late)).await;
         }
@@ -202,9 +197,9 @@ impl Coordinator<'_> {
         }
         all.retain(|attachments| attachments.files.is_some() || !attachments.images.is_empty());
         for attachments in all {
-            let load = BackupCommand::Load(task.archive.access(), attachments);
+            let load = |reply| BackupCommand::Load(task.archive.access(), attachments, reply);
             self.user
-                .run_on::<()>(job::definitions_writer(&self.cx), load, "images and deployed files")
+                .run_on(job::definitions_writer(&self.cx), load, "images and deployed files")
                 .await?;
         }
         Ok(())
@@ -248,15 +243,14 @@ impl Coordinator<'_> {
             takes_turn: request.selection.volume.is_some(),
         };
         self.transfer.links[end]
-            .ask::<()>(Volume(VolumeCommand::Open(import)), WORK_TIMEOUT)
+            .ask(|reply| VolumeCommand::Open(import, reply), WORK_TIMEOUT)
             .await?;
         let member = request.member.clone().filter(|_| backup.is_group);
-        let stage = BackupCommand::Stage(task.archive.access(), backup.clone(), member);
+        let stage =
+            |reply| BackupCommand::Stage(task.archive.access(), backup.clone(), member, reply);
         self.user.follow(&mut self.transfer.links[end], stage, &text).await?;
         if item.action == Action::Create {
-            self.transfer.links[end]
-                .ask::<Option<String>>(Volume(VolumeCommand::Commit), WORK_TIMEOUT)
-                .await?;
+            self.transfer.links[end].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
             // A failover must not start a service on an empty replica.
             if let Some(why) = self.replicate_restored(end, volume.id).await?.pop() {
                 return Err(ApiError::new(ErrorCode::CannotPlace, why));
@@ -276,7 +270,7 @@ impl Coordinator<'_> {
         volume: VolumeId,
     ) -> Result<Vec<String>, ApiError> {
         self.transfer.links[end]
-            .ask(Volume(VolumeCommand::Replicate(volume)), REPLICATE_TIMEOUT)
+            .ask(|reply| VolumeCommand::Replicate(volume, reply), REPLICATE_TIMEOUT)
             .await
     }
 }

@@ -9,6 +9,7 @@ use flocker_base::Name;
 use flocker_engine::docker::images::LocalImages;
 use flocker_manifest::{Deployment, SecretValue};
 use flocker_model::PullPolicy;
+use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Request, answer};
 use serde::Serialize;
 
@@ -141,5 +142,7 @@ pub(super) async fn pull(
 ) -> Result<Name, ApiError> {
     let bar = context.bar();
     bar.show(&format!("pulling {}", clean(&image)));
-    answer::<Name>(session::open(context, &Request::Pull { image, platform, logins }).await?).await
+    let reply = Reply::default();
+    let request = Request::Pull { image, platform, logins, reply };
+    answer(session::open(context, &request).await?, reply).await
 }

@@ -40,8 +40,9 @@ pub(super) async fn inspect(
         };
     };
     let grant = Grant::for_project(&options.in_docker(project));
-    let request = Request::Inspect { project: project.clone(), is_plan: args.plan, options };
-    let found: Inspection = transfers::run(context, stream, request, grant).await?;
+    let request =
+        |reply| Request::Inspect { project: project.clone(), is_plan: args.plan, options, reply };
+    let found = transfers::run(context, stream, request, grant).await?;
     Ok(Inspection { is_first: found.is_first && args.clone_from.is_none(), ..found })
 }
 
@@ -56,7 +57,8 @@ pub(super) async fn deploy(
     let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
     let grant = Grant::for_project(&options.in_docker(&request.project));
     let ready_within_ms = millis(context.timeout().unwrap_or(WAITING));
-    let request = Request::TakeOver { request, directory, options, local, ready_within_ms };
+    let request =
+        |reply| Request::TakeOver { request, directory, options, local, ready_within_ms, reply };
     transfers::run(context, stream, request, grant).await
 }
 

@@ -5,7 +5,6 @@ use flocker_base::Name;
 use flocker_base::clock::millis;
 pub(super) use flocker_protocol::lifecycle::Verb;
 use flocker_protocol::lifecycle::{Batch, Definitions, Lifecycle, plan};
-use flocker_protocol::machine::Grant;
 use flocker_protocol::messages::{Request, UNKNOWN_REQUEST};
 
 use super::session::inspect;
@@ -22,14 +21,13 @@ pub(crate) async fn run(context: &Context, verb: Verb, asked: &[Spelled]) -> Res
     if chosen.is_empty() && !asked.is_empty() {
         return Err(ApiError::not_found("the service no longer exists").into());
     }
-    let request = Request::Lifecycle(Lifecycle {
+    let request = Lifecycle {
         project,
         verb,
         services: if asked.is_empty() { Vec::new() } else { names_of(&chosen) },
         timeout_ms: context.timeout().map(millis),
-    });
-    let stream = transfers::open(context).await?.ok_or_else(transfers::too_old)?;
-    let outcome = Box::pin(transfers::run(context, stream, request, Grant::default())).await;
+    };
+    let outcome = transfers::ask(context, |reply| Request::Lifecycle(request, reply)).await;
     let services: Vec<Name> = match outcome {
         Err(error) if error.message == UNKNOWN_REQUEST => {
             let all = inspect(context, names_of(&selected(context, &[]).await?), false).await?;

@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use flocker_api::{ApiError, Duplex, ErrorCode};
 use flocker_base::{Name, ServiceId};
 use flocker_protocol::control::Extras;
+use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Action, Inventory, Request, answer, broken};
 
 use crate::commands::scope::Use;
@@ -54,9 +55,10 @@ pub(crate) async fn inspect_with(
     processes: bool,
     extras: Extras,
 ) -> Result<Inventory, ApiError> {
-    let stream = open(context, &Request::Inspect { services, processes, extras }).await?;
+    let reply = Reply::default();
+    let stream = open(context, &Request::Inspect { services, processes, extras, reply }).await?;
     let limit = context.timeout().unwrap_or(if extras.docker { CHANGING } else { READING });
-    tokio::time::timeout(limit, answer(stream)).await.map_err(broken)?
+    tokio::time::timeout(limit, answer(stream, reply)).await.map_err(broken)?
 }
 
 /// The instance with this index. Without one, all of them or the first.

@@ -7,6 +7,7 @@ use flocker_api::attach::{Said, hear};
 use flocker_api::client::Client;
 use flocker_api::{ApiError, Duplex, ErrorCode, ProblemKind, Status, StatusReport};
 use flocker_base::Name;
+use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Request, UPGRADE_ENDED, UPGRADE_HEARTBEAT, answer, broken};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
@@ -15,7 +16,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The agent may first wait for a short operation.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 
-type Stream = Box<dyn Duplex>;
+/// The session that holds the record. Its reply comes after [`UPGRADE_ENDED`].
+struct Held {
+    stream: Box<dyn Duplex>,
+    reply: Reply<()>,
+}
 
 /// Holds the record while a node is upgraded. If this future is dropped, status reports an interruption.
 pub(super) async fn during(
@@ -31,7 +36,7 @@ pub(super) async fn during(
         loop {
             sleep(HEARTBEAT_INTERVAL).await;
             let is_held = match &mut held {
-                Some(stream) => stream.write_u8(UPGRADE_HEARTBEAT).await.is_ok(),
+                Some(Held { stream, .. }) => stream.write_u8(UPGRADE_HEARTBEAT).await.is_ok(),
                 None => false,
             };
             if !is_held {
@@ -66,20 +71,21 @@ pub(super) fn without_own_problem(mut report: StatusReport) -> Status {
     StatusReport::new(report.status, report.problems).status
 }
 
-async fn open(client: &Client, node: Option<&Name>) -> Result<Stream, ApiError> {
-    let mut stream: Stream = Box::new(client.session().await?);
-    Request::Upgrade { node: node.cloned() }.send(&mut stream).await?;
+async fn open(client: &Client, node: Option<&Name>) -> Result<Held, ApiError> {
+    let mut stream: Box<dyn Duplex> = Box::new(client.session().await?);
+    let reply = Reply::default();
+    Request::Upgrade { node: node.cloned(), reply }.send(&mut stream).await?;
     let said = timeout(ANSWER_TIMEOUT, hear(&mut stream)).await;
     match said.map_err(broken)?.map_err(broken)? {
-        Some(Said::Out(_)) => Ok(stream),
+        Some(Said::Out(_)) => Ok(Held { stream, reply }),
         Some(Said::Failed(text)) => Err(Said::error_of(&text)),
         _ => Err(broken("the answer is invalid")),
     }
 }
 
 /// `None` unless the agent has confirmed the end.
-async fn close(stream: Option<Stream>) -> Option<()> {
-    let mut stream = stream?;
+async fn close(held: Option<Held>) -> Option<()> {
+    let Held { mut stream, reply } = held?;
     stream.write_u8(UPGRADE_ENDED).await.ok()?;
-    timeout(ANSWER_TIMEOUT, answer(stream)).await.ok()?.ok()
+    timeout(ANSWER_TIMEOUT, answer(stream, reply)).await.ok()?.ok()
 }

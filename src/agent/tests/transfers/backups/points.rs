@@ -23,8 +23,9 @@ fn replace() -> Restore {
 }
 
 async fn plan(cluster: &TestCluster) -> Seen<Restored> {
-    let asked = BackupRequest::Restore(Restore { is_plan: true, ..replace() });
-    Box::pin(request(cluster, Request::Backup(asked), Grant::default(), "")).await
+    let planned = Restore { is_plan: true, ..replace() };
+    let asked = |reply| Request::Backup(BackupRequest::Restore(planned, reply));
+    Box::pin(request(cluster, asked, Grant::default(), "")).await
 }
 
 async fn remove_project(cluster: &TestCluster) {
@@ -39,12 +40,14 @@ fn with(services: &str) -> String {
 async fn the_schedule_backs_a_project_up_from_one_point() {
     let (cluster, _) = shop_on(TestCluster::with_containers(2).await, SHOP).await;
     let policy = Policy { every: Some(Duration::from_secs(20)), ..Policy::default() };
-    ask::<Enabled>(&cluster, BackupRequest::Enable(Enable { policy, ..Enable::default() }))
+    ask(&cluster, |reply| BackupRequest::Enable(Enable { policy, ..Enable::default() }, reply))
         .await
         .unwrap();
     tokio::time::sleep(Duration::from_secs(70)).await;
     let listed: BackupList =
-        ask(&cluster, BackupRequest::List(project(), Source::default())).await.unwrap();
+        ask(&cluster, |reply| BackupRequest::List(project(), Source::default(), reply))
+            .await
+            .unwrap();
     assert!((6..=8).contains(&listed.backups.len()), "{listed:?}");
     let seen = plan(&cluster).await;
     let planned = seen.outcome.unwrap();
@@ -139,7 +142,9 @@ async fn a_plain_directory_is_restored_outside_the_pool() {
         back_up(&cluster, project()).await.iter().filter(|backup| backup.is_outside_pool).count(),
         1
     );
-    ask::<BackupList>(&cluster, BackupRequest::Verify(project(), Source::default())).await.unwrap();
+    ask(&cluster, |reply| BackupRequest::Verify(project(), Source::default(), reply))
+        .await
+        .unwrap();
     remove_project(&cluster).await;
     // A start would convert the volume.
     restore(&cluster, &Restore { leaves_stopped: true, ..replace() }).await.unwrap();
@@ -209,8 +214,8 @@ async fn members_with_older_backups_start_one_by_one_after_the_newest() {
 #[tokio::test]
 async fn a_replica_starts_only_if_its_fixed_primary_has_the_newer_backup() {
     let cluster = members_backed_up_in_turn(&["fixed-primary: true", ""]).await;
-    let asked = Request::Backup(BackupRequest::Restore(replace()));
-    let seen = Box::pin(request::<Restored>(&cluster, asked, Grant::default(), "")).await;
+    let asked = |reply| Request::Backup(BackupRequest::Restore(replace(), reply));
+    let seen = Box::pin(request(&cluster, asked, Grant::default(), "")).await;
     seen.outcome.unwrap();
     assert!(seen.text.contains("replica b stays stopped"), "{}", seen.text);
     cluster.running("a").await;
@@ -294,7 +299,9 @@ async fn a_project_whose_volumes_have_opted_out_gets_its_latest_release() {
     back_up(&cluster, project()).await;
     for volume in ["uploads", "db-volumes"].map(name) {
         let policy = Policy { off: true, ..Policy::default() };
-        ask::<()>(&cluster, BackupRequest::Set { volume, policy, reset: false }).await.unwrap();
+        ask(&cluster, |reply| BackupRequest::Set { volume, policy, reset: false, reply })
+            .await
+            .unwrap();
     }
     cluster.up(&with("  added: {image: app}")).await;
     back_up(&cluster, project()).await;
@@ -423,7 +430,7 @@ async fn backups_of_the_previous_release_give_the_latest_data_of_every_volume() 
 async fn an_unreadable_repository_keeps_its_points_whole_and_lets_the_others_be_pruned() {
     let cluster = unscheduled(&["test"], SHOP).await;
     let policy = Policy { keep: "1".parse().ok(), ..Policy::default() };
-    ask::<Enabled>(&cluster, BackupRequest::Enable(Enable { policy, ..Enable::default() }))
+    ask(&cluster, |reply| BackupRequest::Enable(Enable { policy, ..Enable::default() }, reply))
         .await
         .unwrap();
     let made = back_up(&cluster, project()).await;
@@ -431,7 +438,7 @@ async fn an_unreadable_repository_keeps_its_points_whole_and_lets_the_others_be_
     cluster.set_unreadable(Some(broken.repository));
     for _ in 0..3 {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        ask::<Value>(&cluster, BackupRequest::Create(project())).await.unwrap_err();
+        ask(&cluster, |reply| BackupRequest::Create(project(), reply)).await.unwrap_err();
     }
     let node = &cluster.nodes[0];
     for subject in [Some(node.volume("uploads").id), None] {
@@ -441,7 +448,9 @@ async fn an_unreadable_repository_keeps_its_points_whole_and_lets_the_others_be_
     }
     cluster.set_unreadable(None);
     let listed: BackupList =
-        ask(&cluster, BackupRequest::List(volume("uploads"), Source::default())).await.unwrap();
+        ask(&cluster, |reply| BackupRequest::List(volume("uploads"), Source::default(), reply))
+            .await
+            .unwrap();
     assert_eq!(listed.backups.len(), 2);
     assert_eq!(plan(&cluster).await.outcome.unwrap().points[0].name, broken.origin.point);
 }

@@ -118,7 +118,9 @@ async fn a_restore_point_outlives_the_connection_to_its_client() {
         let mut tasks = JoinSet::new();
         let (link, _signals) = Link::over(stream, "the agent", &mut tasks);
         let create = PointRequest::Create { project: name(PROJECT), name: None };
-        link.signaller().send(Signal::Request(Box::new(Request::RestorePoint(create)))).await;
+        link.signaller()
+            .send(Signal::Request(Box::new(Request::RestorePoint(create, Reply::default()))))
+            .await;
         pending::<()>().await;
     };
     case.client(Some("snapshot"), client.boxed_local()).await;
@@ -170,8 +172,11 @@ impl Case {
         if kind == Kind::Restore {
             let location = case.world.directory.path().display().to_string().try_into().ok();
             let key = Key::parse(b"a-recovery-key-only-for-tests").ok();
-            let enable = BackupRequest::Enable(Enable { location, key, ..Enable::default() });
-            for request in [enable, BackupRequest::Create(selection())] {
+            let enable = BackupRequest::Enable(
+                Enable { location, key, ..Enable::default() },
+                Reply::default(),
+            );
+            for request in [enable, BackupRequest::Create(selection(), Reply::default())] {
                 case.transfer(Request::Backup(request), None).await;
             }
         }
@@ -317,12 +322,10 @@ impl Case {
     async fn run(&self, kind: Kind, dies_at: Option<&str>) {
         let project = name(PROJECT);
         let lifecycle = |verb| {
-            Request::Lifecycle(Lifecycle {
-                project: name(PROJECT),
-                verb,
-                services: Vec::new(),
-                timeout_ms: None,
-            })
+            Request::Lifecycle(
+                Lifecycle { project: name(PROJECT), verb, services: Vec::new(), timeout_ms: None },
+                Reply::default(),
+            )
         };
         let request = match kind {
             Kind::Deploy | Kind::Down => return self.call(kind, dies_at).await,
@@ -330,27 +333,25 @@ impl Case {
             Kind::Start => lifecycle(Verb::Start),
             Kind::Stop => lifecycle(Verb::Stop),
             Kind::Restart => lifecycle(Verb::Restart),
-            Kind::RestorePoint => {
-                Request::RestorePoint(PointRequest::Create { project, name: None })
-            }
-            Kind::Rollback => Request::Rollback(Rollback {
-                project,
-                to: None,
-                point: None,
-                data: true,
-                is_plan: false,
-            }),
-            Kind::Restore => Request::Backup(BackupRequest::Restore(Restore {
-                selection: selection(),
-                may_replace: true,
-                ..Restore::default()
-            })),
+            Kind::RestorePoint => Request::RestorePoint(
+                PointRequest::Create { project, name: None },
+                Reply::default(),
+            ),
+            Kind::Rollback => Request::Rollback(
+                Rollback { project, to: None, point: None, data: true, is_plan: false },
+                Reply::default(),
+            ),
+            Kind::Restore => Request::Backup(BackupRequest::Restore(
+                Restore { selection: selection(), may_replace: true, ..Restore::default() },
+                Reply::default(),
+            )),
             Kind::TakeOver => Request::TakeOver {
                 request: self.new_release(),
                 directory: "/srv/app".to_owned(),
                 options: TakeoverOptions { may_stop: true, ..TakeoverOptions::default() },
                 local: BTreeSet::new(),
                 ready_within_ms: 60_000,
+                reply: Reply::default(),
             },
             other => panic!("{other:?} has no command"),
         };
@@ -414,7 +415,10 @@ impl Case {
     /// Its client dies without closing the connection, as on a laptop that is suspended.
     async fn upgrade(&self, dies_at: Option<&str>) {
         let (mut near, far) = tokio::io::duplex(1 << 16);
-        session::Request::Upgrade { node: Some(name("node-3")) }.send(&mut near).await.unwrap();
+        session::Request::Upgrade { node: Some(name("node-3")), reply: Reply::default() }
+            .send(&mut near)
+            .await
+            .unwrap();
         if dies_at.is_none() {
             near.write_all(&[session::UPGRADE_HEARTBEAT, session::UPGRADE_ENDED]).await.unwrap();
             near.shutdown().await.unwrap();
