@@ -29,7 +29,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use flocker_agent::context::Context;
 use flocker_agent::names::{LOG_NAMES, Names};
-use flocker_agent::network;
 use flocker_agent::node::address::Advertised;
 use flocker_agent::node::control_plane::{self, ControlPlane, ControlThread};
 use flocker_agent::node::docker::DockerStatus;
@@ -37,10 +36,10 @@ pub use flocker_agent::node::program::{ProgramCall, ProgramRunner};
 use flocker_agent::node::setup::Setup;
 use flocker_agent::node::state_dir::StateDir;
 use flocker_agent::node::storage::Storage;
-use flocker_agent::node::{self};
 pub use flocker_agent::service::deadlines::OpenEngine;
 use flocker_agent::service::deadlines::{self, Fencing};
 use flocker_agent::volume::hooks::HookState;
+use flocker_agent::{network, node};
 pub use flocker_floating::interfaces::Interfaces;
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
@@ -304,8 +303,7 @@ impl Agent {
 
     /// Waits for a reason to stop; an error if it is not a wish.
     async fn wait(&mut self, options: &UpOptions) -> Result<End> {
-        use tokio::signal::unix::SignalKind;
-        use tokio::signal::unix::signal;
+        use tokio::signal::unix::{SignalKind, signal};
         let mut int = signal(SignalKind::interrupt()).context("cannot install a signal handler")?;
         let mut term =
             signal(SignalKind::terminate()).context("cannot install a signal handler")?;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_agent::admission;
 use flocker_agent::catalog::browse;
 use flocker_agent::context::lookup::{self, find_service, remote_master};
+use flocker_agent::context::operation;
 use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
-use flocker_agent::context::{admission, operation};
 use flocker_agent::rpc::{Reply, Request};
 use flocker_agent::secrets;
 use flocker_agent::state::operation_records::Kind;

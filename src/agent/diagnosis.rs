@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::diagnosis::examination::{Diagnosis, Examination};
-use flocker_agent::diagnosis::status::causes::{self};
+use flocker_agent::diagnosis::status::causes;
 use flocker_agent::diagnosis::{ensembles, log_directories, operation_records, primaries, reports};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;

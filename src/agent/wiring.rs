@@ -5,9 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use anyhow::Result;
-use flocker_agent::context::Context;
 use flocker_agent::context::sessions::Sessions;
-use flocker_agent::context::{LocalNode, PlacementCache, ServiceState, VolumeState};
+use flocker_agent::context::{Context, LocalNode, PlacementCache, ServiceState, VolumeState};
 use flocker_agent::names::Names;
 use flocker_agent::node::address;
 use flocker_agent::node::bundle_store::BundleStore;
@@ -16,10 +15,10 @@ use flocker_agent::node::control_plane::{ControlPlane, in_use};
 use flocker_agent::node::data_dialer::DataDialer;
 use flocker_agent::node::data_thread::DataThread;
 use flocker_agent::node::image_store::ImageStore;
+use flocker_agent::node::proxy_config;
 use flocker_agent::node::removed::RemovedFlag;
 use flocker_agent::node::state_dir::StateDir;
 use flocker_agent::node::storage::{self, Storage};
-use flocker_agent::routing::config;
 use flocker_agent::state::events::EventLog;
 use flocker_agent::state::readiness::{self, Admitted};
 use flocker_agent::state::{self, docker_volumes, health, locks, promoted, verification};
@@ -113,7 +112,7 @@ pub(crate) async fn build_context(
         dialer: dialer.clone(),
         images: ImageStore::new(&options.docker, dialer.images()),
         bundles: BundleStore::open(&state_dir.folder, dialer.bundles())?,
-        proxy: Proxy::new(config::config(options), Arc::new(dialer), Arc::clone(&clock)),
+        proxy: Proxy::new(proxy_config::config(options), Arc::new(dialer), Arc::clone(&clock)),
         me: state_dir.db.store_id(),
         name: state_dir.name.clone(),
         certificate: certificate(options, state_dir, [&plane.endpoint, &endpoint], &clock),

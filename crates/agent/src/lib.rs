@@ -1,13 +1,14 @@
 //! The core of the agent: the node's components, the state that all features share, and the two controllers that
 //! keep volumes and services as the map specifies.
 //!
-//! It knows no feature above it. Routes reach it only through [`routing::Routes`].
+//! It knows no feature above it. Routes reach it only through [`context::routes::Routes`].
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `volume` | the reconcile loop of volumes, with failover and handover |
 //! | `service` | stateless services, images, health and updates |
 //! | `diagnosis` | the reports of the nodes, and the status that is built from them |
+//! | `admission` | keeps single commands away from a project that an operation has |
 //! | `catalog`, `network`, `secrets` | reading snapshots; the network between containers; setting secrets |
 //! | `context` | [`context::Context`], and the queries and checks that several features share |
 //! | `state` | what the tasks share, apart from the tasks |
@@ -17,11 +18,11 @@
 //! A module may import only from the lines below its own. Modules on one line are independent.
 //!
 //! ```layers
-//! diagnosis
+//! admission diagnosis
 //! volume
 //! service
 //! catalog network secrets
-//! context routing
+//! context
 //! state
 //! node
 //! names rpc
@@ -29,13 +30,13 @@
 
 #![allow(missing_docs, reason = "this crate is internal")]
 
+pub mod admission;
 pub mod catalog;
 pub mod context;
 pub mod diagnosis;
 pub mod names;
 pub mod network;
 pub mod node;
-pub mod routing;
 pub mod rpc;
 pub mod secrets;
 pub mod service;

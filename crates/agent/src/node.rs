@@ -20,6 +20,7 @@ pub mod map_repair;
 pub(crate) mod mirror_files;
 pub mod outbound;
 pub mod program;
+pub mod proxy_config;
 pub mod removed;
 pub mod role;
 mod seeds;

@@ -79,8 +79,7 @@ fn parse(file: impl AsRef<[u8]>) -> Result<Vec<Setting>, (usize, String)> {
             return Err((number, format!("unknown setting '{}'{near}", setting.0)));
         };
         if let Err(error) = command.clone().try_get_matches_from(argument(arg, &setting)) {
-            use clap::error::ErrorKind::ArgumentConflict;
-            use clap::error::ErrorKind::MissingRequiredArgument;
+            use clap::error::ErrorKind::{ArgumentConflict, MissingRequiredArgument};
             // Those depend on other lines, and are found when all are put together.
             if !matches!(error.kind(), MissingRequiredArgument | ArgumentConflict) {
                 return Err((number, error::of_usage(&error, &[]).message));

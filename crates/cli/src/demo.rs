@@ -79,8 +79,7 @@ async fn play(stage: &mut Stage, show: &mut Show, options: &DemoOptions) -> Resu
 }
 
 async fn interrupted() -> &'static str {
-    use tokio::signal::unix::SignalKind;
-    use tokio::signal::unix::signal;
+    use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut int), Ok(mut term), Ok(mut hup)) = (
         signal(SignalKind::interrupt()),
         signal(SignalKind::terminate()),

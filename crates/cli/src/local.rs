@@ -8,12 +8,10 @@ use flocker_api::ApiError;
 use flocker_network::floating;
 use flocker_protocol::config::ApiListener;
 
-use crate::LocalAgent;
 use crate::commands::{Context, up};
 use crate::demo::DemoOptions;
-use crate::multi_threaded;
 use crate::output::Ended;
-use crate::{args, error, log};
+use crate::{LocalAgent, args, error, log, multi_threaded};
 
 /// Fails if this machine cannot be a node.
 pub(crate) const fn require_linux() -> Result<(), ApiError> {

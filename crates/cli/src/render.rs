@@ -27,8 +27,7 @@ pub mod summary;
 mod tables;
 pub(crate) mod values;
 
-pub use cluster::{routes, status};
-pub use cluster::{routes_of, status_with};
+pub use cluster::{routes, routes_of, status, status_with};
 pub use nodes::{node, nodes, removal, tokens};
 pub use placement::placement;
 pub use sanitize::Harmless;
@@ -150,8 +149,7 @@ pub fn forecast(found: &Forecast) -> String {
 /// What a move would take, and what would become of the open connections.
 #[must_use]
 pub fn move_preview(preview: &flocker_api::MovePreview) -> String {
-    use flocker_api::ConnectionOutcome::Awaited;
-    use flocker_api::ConnectionOutcome::Carried;
+    use flocker_api::ConnectionOutcome::{Awaited, Carried};
     let mut text = forecast(&preview.forecast);
     let Some(groups) = &preview.connections else { return text };
     text += if groups.is_empty() { "  no open connections\n" } else { "  open connections\n" };

@@ -4,7 +4,7 @@
 //! other setting belongs to the container.
 //!
 //! Earlier releases hash both parts into a revision, and those hashes are stored. So the first change of
-//! a policy saves the old one as a [`Baseline`], which stands in for the current one in every hash.
+//! a policy saves the old one as a `Baseline`, which stands in for the current one in every hash.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,11 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use flocker_base::ServiceId;
 use flocker_manifest::naming::Naming;
-use flocker_model::Link;
-use flocker_model::ProjectSpec;
-use flocker_model::{ContainerSpec, ServiceSpec};
-use flocker_network::Service;
-use flocker_network::{Details, docker_api};
+use flocker_model::{ContainerSpec, Link, ProjectSpec, ServiceSpec};
+use flocker_network::{Details, Service, docker_api};
 use flocker_plan::model::Decode as _;
 use flocker_plan::networks::{Member, Networks};
 

@@ -1,5 +1,5 @@
-//! Whether a service is to run now, or waits for its dependencies, or has exited for good. The decisions
-//! are pure functions of the map; [`Runs`] covers the time between an exit and its record there.
+//! Whether a service is to run now, or waits for its dependencies, or has exited for good. Pure.
+//! The agent's `state::runs` covers the time between an exit and its record in the map.
 
 use std::borrow::Cow;
 

@@ -5,7 +5,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_model::ServiceSpec;
 use flocker_placement::instances::number_of;
-use flocker_plan::model::{self};
+use flocker_plan::model;
 
 /// This agent's.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

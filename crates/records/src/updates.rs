@@ -1,5 +1,5 @@
-//! How far the update of a service has come, and which revisions it can return to. The decisions are
-//! pure functions of the map; [`UpdateFailures`] holds what this node has seen and not yet recorded.
+//! How far the update of a service has come, and which revisions it can return to. Pure.
+//! The agent's `state::update_failures` holds what a node has seen and not yet recorded.
 
 use std::time::Duration;
 

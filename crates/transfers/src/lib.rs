@@ -14,9 +14,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::admission;
+use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::lookup::require_member;
-use flocker_agent::context::{Context, admission};
 use flocker_agent::volume::pending_edits::master_of;
 use flocker_api::{ApiError, Duplex, ErrorCode, Progress, StepState, VolumeChanged};
 use flocker_base::clock::millis;

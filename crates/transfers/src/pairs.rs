@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::admission;
 use flocker_agent::catalog::inventory;
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::error::of_map;
-use flocker_agent::context::{Context, admission, barrier, lookup, placement};
+use flocker_agent::context::{Context, barrier, lookup, placement};
 use flocker_agent::rpc::{AddedRequest, ReplicaAction};
 use flocker_agent::service::pairs::{ask, keep_as_precaution, keep_replicas, store, volume_of};
 use flocker_agent::state::pairs::{

@@ -273,8 +273,7 @@ fn outcome<'a>(
 
 #[cfg(test)]
 mod tests {
-    use flocker_base::Name;
-    use flocker_base::{Epoch, Head, VolumeId};
+    use flocker_base::{Epoch, Head, Name, VolumeId};
     use flocker_gossip::model::{Birth, PlacementState, VolumePolicy, VoterConfig};
 
     use super::*;
@@ -324,15 +323,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_unexplained_absences_suggest_a_partition() {
-        use Availability::Active;
-        use Availability::Cordoned;
-        use Availability::Drained;
-        use Availability::Retired;
-        use NodeState::Left;
-        use NodeState::Live;
-        use NodeState::Removed;
-        use NodeState::Suspected;
-        use NodeState::Unknown;
+        use Availability::{Active, Cordoned, Drained, Retired};
+        use NodeState::{Left, Live, Removed, Suspected, Unknown};
         let cluster = TestCluster::start(1).await;
         let template = cluster.nodes[0].api.nodes().await.expect("a list").nodes.remove(0);
         // The first node is the one to remove.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::admission;
 use flocker_agent::catalog::browse::{browse, diff, find};
 use flocker_agent::context::lookup::{self, find_volume, master};
-use flocker_agent::context::{admission, operation};
+use flocker_agent::context::operation;
 use flocker_agent::rpc::SnapshotCommand;
 use flocker_agent::state::operation_records::Kind;
 use flocker_api::{
@@ -20,12 +21,11 @@ use flocker_releases::deployment;
 use flocker_releases::deployment::project_removal;
 use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::export::write_out;
-use flocker_snapshots::naming;
-use flocker_snapshots::volumes::rollback_members;
 use flocker_snapshots::volumes::{
-    branches, clone, details, fits, restore, rollback, set, snapshot_now, snapshots,
+    branches, clone, details, fits, restore, rollback, rollback_members, set, snapshot_now,
+    snapshots,
 };
-use flocker_snapshots::{changed, delete, mount, operations, trash};
+use flocker_snapshots::{changed, delete, mount, naming, operations, trash};
 use tokio::sync::mpsc;
 
 use crate::agent::features::Features;

@@ -17,10 +17,9 @@ use tokio::sync::mpsc;
 
 use crate::agent::testing::name;
 use crate::agent::wiring::testing::TestCluster;
-use crate::api::ErrorCode;
 use crate::api::{
-    DownRequest, Operations as _, ProjectOutcome, RollbackRequest, ServiceRequest, VolumeEdit,
-    VolumeReply, VolumeRequest,
+    DownRequest, ErrorCode, Operations as _, ProjectOutcome, RollbackRequest, ServiceRequest,
+    VolumeEdit, VolumeReply, VolumeRequest,
 };
 
 const PROJECTS: [&str; 2] = ["shop", "blog"];

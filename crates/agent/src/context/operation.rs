@@ -166,7 +166,7 @@ impl Operation {
     }
 
     /// Runs the operation's last work, which starts services and waits for them. Another operation can
-    /// [preempt](Record::preempts) it: the work is then dropped, and `None` is returned.
+    /// preempt it: the work is then dropped, and `None` is returned.
     pub async fn unless_preempted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.claim.with(|record| record.is_waiting = true);
         let mut changes = self.cx.map_changes();

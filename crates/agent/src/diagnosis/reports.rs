@@ -18,11 +18,11 @@ use tokio::task::JoinSet;
 
 use super::status::{Reported, Sources};
 use crate::context::capabilities::{Capability, lacks, release};
+use crate::context::routes::RouteProblems;
 use crate::context::rpc_client::{call_peer, query_peer};
 use crate::context::takeover::{own_condition, volume_condition};
 use crate::context::{Context, lookup};
 use crate::diagnosis::routes::{closed_route, failed_order};
-use crate::routing::RouteProblems;
 use crate::rpc::{
     AddedRequest, CopyReport, InstanceReport, ReplicaReport, Reply, Report, Request, TakeoverReport,
 };

@@ -24,7 +24,7 @@ pub enum AddedRequest {
     Replace(ReplaceRequest),
     /// Answered with the version of a scheduled job's history, after a short wait for this one.
     JobVersion(ServiceId, Option<(Epoch, u64)>),
-    /// Answered with a `Result` of the image's [`ImageLayout`].
+    /// Answered with a `Result` of the image's [`flocker_plan::image_layout::ImageLayout`].
     InspectImage(Box<InspectImage>),
     /// Measures the files outside volumes now. Answered with the annotations that this has set.
     MeasureLocalData,

@@ -181,7 +181,7 @@ pub fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command
         Command::PassUpdate | Command::FailUpdate(_) if !is_current(cx, service, instance) => {}
         Command::PassUpdate => crate::service::updates::pass(cx, service),
         Command::FailUpdate(why) => {
-            cx.services.update_failures.exited(&cx.map_view(), service, &why)
+            cx.services.update_failures.exited(&cx.map_view(), service, &why);
         }
         Command::Publish(condition) => {
             if condition.is_healthy() {

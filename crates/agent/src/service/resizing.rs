@@ -1,4 +1,4 @@
-//! Applies the rules of [`resizing`] to the restarts and removals of members.
+//! Applies the rules of `resizing` to the restarts and removals of members.
 
 use std::collections::HashSet;
 

@@ -1,7 +1,7 @@
 //! The records of operations on projects, and the rules for which of them exclude or supersede each other. Pure.
 //!
 //! A node writes only its own records, into numbered slots that it reuses. Another node overrules one with a
-//! [`Verdict`] beside it.
+//! `Verdict` beside it.
 
 use std::fmt;
 use std::time::Duration;

@@ -132,7 +132,7 @@ impl Readiness {
         });
     }
 
-    /// Follows [`Self::launched`]. A service that has deferred a change of storage restarts to make it.
+    /// Follows `launched`. A service that has deferred a change of storage restarts to make it.
     pub fn mounted(&self, service: &ServiceSpec, has_deferred_change: bool) {
         self.with(service.id, |record| {
             record.format = Some(VolumeFormat::of(service));

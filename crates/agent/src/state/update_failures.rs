@@ -7,7 +7,7 @@ use flocker_base::ServiceId;
 use flocker_base::sync::locked;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
-use flocker_records::lifecycle::{self};
+use flocker_records::lifecycle;
 use flocker_records::updates::{Failure, MAX_START_FAILURES, Pending, pending};
 use tokio::sync::Notify;
 

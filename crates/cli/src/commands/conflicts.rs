@@ -11,11 +11,10 @@ use flocker_api::{
 use flocker_base::{Name, WallTime};
 
 use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, confirm, unless_interrupted};
-use crate::LocalAgent;
-use crate::defaults;
 use crate::help::conflicts;
 use crate::output::{self, Ended};
 use crate::render::values::{clean, time};
+use crate::{LocalAgent, defaults};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Conflict {

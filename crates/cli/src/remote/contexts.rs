@@ -49,8 +49,7 @@ impl Contexts {
     }
 
     fn read(path: &Path) -> Result<Self, ApiError> {
-        use io::ErrorKind::NotADirectory;
-        use io::ErrorKind::NotFound;
+        use io::ErrorKind::{NotADirectory, NotFound};
         let mut text = String::new();
         match File::open(path).and_then(|file| file.take(MAX_FILE).read_to_string(&mut text)) {
             Err(it) if matches!(it.kind(), NotFound | NotADirectory) => Ok(Self::default()),

@@ -440,8 +440,7 @@ fn a_healthy_member_that_is_being_written_has_no_warning_mark() {
 
 #[test]
 fn ps_and_routes_name_the_primary() {
-    use flocker_protocol::session::Definition;
-    use flocker_protocol::session::Inventory;
+    use flocker_protocol::session::{Definition, Inventory};
 
     let mut report = flocker_api::StatusReport::from(mesh());
     let service = &mut report.status.services[0];

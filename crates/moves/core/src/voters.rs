@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use flocker_base::{Name, StoreId};
-use flocker_model::MAX_VOTERS;
-use flocker_model::Voters;
+use flocker_model::{MAX_VOTERS, Voters};
 
 use crate::allocate::{Candidate, in_zone};
 

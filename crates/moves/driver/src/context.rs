@@ -1,8 +1,7 @@
 //! What the moves of one node share.
 
 use std::ops::Deref;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use flocker_agent::context::Context;
 use flocker_agent::state::operations::OperationLog;

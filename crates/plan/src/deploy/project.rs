@@ -40,8 +40,7 @@ pub use ensembles::drop_roles;
 use history::History;
 pub use homes::set_of;
 pub use identity::{default_name, identity};
-pub use image_volumes::ImageVolumes;
-pub use image_volumes::Images;
+pub use image_volumes::{ImageVolumes, Images};
 use mounts::{MountChange, Mounts};
 use names::{Usage, numbered};
 

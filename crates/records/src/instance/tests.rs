@@ -95,13 +95,8 @@ fn health_by_volume_and_update() {
 
 #[test]
 fn exits_by_policy_update_and_volume() {
-    use FailureAction::Continue;
-    use FailureAction::Pause;
-    use FailureAction::Rollback;
-    use RestartPolicy::Always;
-    use RestartPolicy::Never;
-    use RestartPolicy::OnFailure;
-    use RestartPolicy::Unset;
+    use FailureAction::{Continue, Pause, Rollback};
+    use RestartPolicy::{Always, Never, OnFailure, Unset};
     let exits = [Ended::Code(0), Ended::Code(1), Ended::Signal(9), Ended::Unknown];
     let (restarts, completes) = ([None; 4], [Some(0), None, None, None]);
     let (fails, ends) = ([None, Some(1), Some(137), None], [Some(0), Some(1), Some(137), None]);

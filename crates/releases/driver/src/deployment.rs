@@ -1,4 +1,4 @@
-//! Deploys and removes services. A project changes through a [`release`], which [`converge`] applies; this
+//! Deploys and removes services. A project changes through a `release`, which [`converge`] applies; this
 //! file deploys the services that belong to no project. Both change volumes and services through `writer`.
 
 use std::sync::Arc;

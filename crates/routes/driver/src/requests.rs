@@ -6,10 +6,9 @@ use flocker_agent::secrets;
 use flocker_api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, Transport};
+use flocker_manifest::route;
 use flocker_manifest::route::rules::{self, Address, Rule, Rules};
-use flocker_manifest::route::{self};
-use flocker_records::view::networks_of;
-use flocker_records::view::sites_of;
+use flocker_records::view::{networks_of, sites_of};
 
 use crate::route_rules;
 

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use flocker_agent::context::Context;
-use flocker_agent::routing::{RouteProblems, Routes};
+use flocker_agent::context::routes::{RouteProblems, Routes};
 use flocker_agent::secrets::passwords;
 use flocker_base::sync::locked;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{RouteKey, SecretName};
 use flocker_gossip::sealing::SealingKey;
 use flocker_manifest::route::rules::url;
-use flocker_proxy::Place;
-use flocker_proxy::{HttpRoute, RouteTable};
+use flocker_proxy::{HttpRoute, Place, RouteTable};
 use flocker_records::lifecycle::Phase;
 use flocker_records::view::{networks_of, sites_of};
 use flocker_routes_core::sites::Sites;

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use flocker_agent::routing::Serving;
+use flocker_agent::context::routes::Serving;
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{NetworkMode, RouteKey, RouteSpec, SecretName, ServiceSpec};
 use flocker_manifest::route::rules::Address;

@@ -21,9 +21,8 @@ use flocker_plan::deploy::project::rules::{prefer_one_region, rules};
 use flocker_plan::deploy::project::{Images, Resolution, Resolved};
 use flocker_protocol::messages::{MachineCommand, Mode, TakeoverOptions};
 use flocker_protocol::with_hint;
-use flocker_releases::deployment::rules;
 use flocker_releases::deployment::{
-    bundles, existing, image_pins, node_checks, project_images, projects, registry_logins,
+    bundles, existing, image_pins, node_checks, project_images, projects, registry_logins, rules,
 };
 use flocker_releases::services;
 use futures_util::future::try_join_all;

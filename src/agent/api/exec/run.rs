@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use flocker_agent::context::{Context, admission, barrier, lookup};
+use flocker_agent::admission;
+use flocker_agent::context::{Context, barrier, lookup};
 use flocker_agent::volume::one_off::{self, Slot, exchange};
 use flocker_base::WallTime;
 use flocker_gossip::model::ServiceSpec;

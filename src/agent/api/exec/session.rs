@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flocker_agent::admission;
+use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::lookup::{find_service, require_member};
-use flocker_agent::context::{Context, admission};
 use flocker_agent::node::image_store::is_name;
 use flocker_agent::service::logins;
 use flocker_agent::volume::one_off::{self, Slot};

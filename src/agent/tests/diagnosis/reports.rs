@@ -1,7 +1,6 @@
 //! Tests of `flocker_agent::diagnosis::reports` on whole agents.
 
-use flocker_agent::diagnosis::reports::REPORT_DEADLINE;
-use flocker_agent::diagnosis::reports::gather;
+use flocker_agent::diagnosis::reports::{REPORT_DEADLINE, gather};
 use flocker_base::VolumeId;
 
 use crate::agent::wiring::testing::{TestCluster, eventually};

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use flocker_base::StoreId;
-use tokio::io::AsyncReadExt as _;
 
 use crate::agent::wiring::testing::{DATABASE, TestCluster};
 

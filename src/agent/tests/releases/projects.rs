@@ -2,8 +2,7 @@
 
 use flocker_agent::service::secrets;
 use flocker_base::Name;
-use flocker_records::lifecycle;
-use flocker_records::projects;
+use flocker_records::{lifecycle, projects};
 use flocker_releases::deployment::projects::write;
 use tokio::sync::mpsc;
 

@@ -9,11 +9,9 @@ use flocker_gossip::membership::Liveness;
 use flocker_protocol::restore_points::PointRequest;
 use flocker_releases::restore_point;
 use flocker_releases::restore_point::participant::answer;
-use flocker_releases::restore_point::requests::entries;
-use flocker_releases::restore_point::requests::keep_if_complete;
-use flocker_releases::restore_point::requests::replication;
-use flocker_releases::restore_point::requests::run;
-use flocker_releases::restore_point::requests::set_back;
+use flocker_releases::restore_point::requests::{
+    entries, keep_if_complete, replication, run, set_back,
+};
 use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;

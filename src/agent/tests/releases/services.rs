@@ -1,11 +1,7 @@
 //! Tests of `flocker_releases::services` on whole agents.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flocker_base::Name;
-use flocker_base::ServiceId;
-use flocker_gossip::model::EngineKind;
 use flocker_gossip::model::ServiceSpec;
 use flocker_releases::services::{SETTLE_TIMEOUT, mark_stopped, restart, until_settled};
 use tokio::sync::mpsc;

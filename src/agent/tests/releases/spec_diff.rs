@@ -12,11 +12,7 @@ use flocker_gossip::model::{
 use flocker_plan::deploy::{Existing, Plan};
 use flocker_plan::model::{self, Decode as _};
 use flocker_records::{lifecycle, spec_hash};
-use flocker_releases_core::spec_diff::Line;
-use flocker_releases_core::spec_diff::changes;
-use flocker_releases_core::spec_diff::of_links;
-use flocker_releases_core::spec_diff::of_service;
-use flocker_releases_core::spec_diff::of_volume;
+use flocker_releases_core::spec_diff::{Line, changes, of_links, of_service, of_volume};
 use serde_json::{Value, json};
 
 use crate::agent::wiring::testing::{TestCluster, eventually};

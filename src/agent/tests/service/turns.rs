@@ -4,8 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use flocker_agent::service::gate;
-use flocker_agent::service::turns::consult;
-use flocker_agent::service::turns::not_tried;
+use flocker_agent::service::turns::{consult, not_tried};
 use flocker_agent::state::gate::{Facts, Intent, may_disrupt};
 use flocker_agent::state::turns::Claim;
 use flocker_base::ServiceId;

@@ -115,8 +115,7 @@ async fn stepping_down_releases_the_lease_and_records_an_event() {
 
 #[tokio::test]
 async fn errors_and_events_show_names_in_place_of_ids() {
-    use crate::api::ApiError;
-    use crate::api::Operations as _;
+    use crate::api::{ApiError, Operations as _};
 
     let cluster = TestCluster::without_controllers(1).await;
     cluster.deploy(DATABASE).await;

@@ -57,8 +57,7 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
 
 #[tokio::test]
 async fn a_replica_is_not_discarded_on_an_outdated_placement() {
-    use flocker_agent::volume::replica_gc::Why;
-    use flocker_agent::volume::replica_gc::discard;
+    use flocker_agent::volume::replica_gc::{Why, discard};
     let cluster = TestCluster::start(2).await;
     cluster.deploy(DATABASE).await;
     let volume = cluster.nodes[0].volume("data");

@@ -62,8 +62,7 @@ pub(super) fn show(
 /// Only Linux builds have the proxy's parser. The agent checks the files in any case.
 #[cfg(target_os = "linux")]
 fn check_password_files(deployment: &Deployment) -> Result<(), Ended> {
-    use flocker_api::ApiError;
-    use flocker_api::ErrorCode;
+    use flocker_api::{ApiError, ErrorCode};
 
     let services = deployment.services.iter();
     let used = Vec::from_iter(services.flat_map(|own| Rules::secrets(own.engine.options())));

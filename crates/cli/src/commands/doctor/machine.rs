@@ -161,9 +161,7 @@ async fn ping_docker(path: &Path) -> Result<(), String> {
 /// The path MTU as far as the kernel knows it.
 #[cfg(target_os = "linux")]
 fn mtu_to(peer: SocketAddr) -> Option<u32> {
-    use std::net::Ipv4Addr;
-    use std::net::Ipv6Addr;
-    use std::net::UdpSocket;
+    use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 
     use rustix::net::sockopt;
 

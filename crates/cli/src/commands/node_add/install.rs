@@ -14,11 +14,10 @@ use flocker_base::ClusterId;
 
 use crate::commands::up::Marker;
 use crate::config_file::{self, Setting};
-use crate::error;
 use crate::remote::binaries::{self, Binary};
 use crate::remote::ssh::{self, Session};
-use crate::remote::{self};
 use crate::render::values::clean;
+use crate::{error, remote};
 
 /// The first line of a configuration file that a later attempt may replace.
 pub(super) const CONFIG_HEADER: &str = "# Written by 'flocker node add'.";

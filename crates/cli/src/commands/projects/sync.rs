@@ -253,9 +253,7 @@ fn created_ns(volume: VolumeId) -> i64 {
 /// With musl, the standard library does not know this time.
 #[cfg(target_os = "linux")]
 fn birth_ns(path: &Path) -> Option<i64> {
-    use rustix::fs::AtFlags;
-    use rustix::fs::CWD;
-    use rustix::fs::StatxFlags;
+    use rustix::fs::{AtFlags, CWD, StatxFlags};
     let born = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok()?.stx_btime;
     born.tv_sec
         .checked_mul(1_000_000_000)?

@@ -67,11 +67,7 @@ pub(super) fn unready(status: &Status) -> BTreeSet<String> {
 
 /// Status lists a service as a problem if it has stopped or failed against its definition.
 const fn is_settled(state: ServiceState) -> bool {
-    use ServiceState::Completed;
-    use ServiceState::Failed;
-    use ServiceState::Running;
-    use ServiceState::Stopped;
-    use ServiceState::Waiting;
+    use ServiceState::{Completed, Failed, Running, Stopped, Waiting};
     matches!(state, Running | Completed | Stopped | Failed | Waiting)
 }
 

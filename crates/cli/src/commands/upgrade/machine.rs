@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::commands::node_add::install;
 use crate::commands::node_add::survey::Survey;
 use crate::commands::{READING, doctor};
+use crate::remote;
 use crate::remote::binaries::Binary;
 use crate::remote::ssh::{self, Session};
-use crate::remote::{self};
 use crate::render::values::clean;
 
 const STEPS: &str = include_str!("steps.sh");

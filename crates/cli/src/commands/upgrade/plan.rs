@@ -11,9 +11,9 @@ use futures_util::{StreamExt as _, stream};
 
 use super::machine::Machine;
 use crate::args::remote::Upgrade;
+use crate::remote;
 use crate::remote::binaries::{self, Binary};
 use crate::remote::ssh::Session;
-use crate::remote::{self};
 
 const INSPECTED_AT_ONCE: usize = 8;
 

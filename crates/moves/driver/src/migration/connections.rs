@@ -98,7 +98,7 @@ pub(super) async fn announce(steps: &Steps<'_>, plan: &Move) {
     }
 }
 
-/// The target's part in [`announce`].
+/// The target's part in `announce`.
 pub fn expect(cx: &Context, all: Vec<(ServiceId, Returning)>) -> Reply {
     let view = cx.map_view();
     for (service, returning) in all.into_iter().filter(|(id, _)| view.service(id).is_some()) {
@@ -338,9 +338,7 @@ fn would_end(status: ConnectionStatus) -> bool {
 }
 
 const fn outcome(status: ConnectionStatus) -> (ConnectionOutcome, &'static str) {
-    use ConnectionOutcome::Awaited;
-    use ConnectionOutcome::Carried;
-    use ConnectionOutcome::Ended;
+    use ConnectionOutcome::{Awaited, Carried, Ended};
     match (status.kind, status.is_busy, status.obstacle) {
         (ConnectionKind::Other, true, _) => (Awaited, "a transfer is in progress"),
         (ConnectionKind::Other, ..) => (Ended, "encrypted, or an unsupported protocol"),

@@ -58,8 +58,7 @@ pub async fn parent_gone() {
 
 /// Whoever asks a second time does not want to wait.
 async fn told_again() {
-    use tokio::signal::unix::SignalKind;
-    use tokio::signal::unix::signal;
+    use tokio::signal::unix::{SignalKind, signal};
     match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
         (Ok(mut int), Ok(mut term)) => {
             tokio::select! { _ = int.recv() => {}, _ = term.recv() => {} }

@@ -291,9 +291,7 @@ mod tests {
 
     #[test]
     fn only_a_services_own_mode_allows_a_move_that_ends_connections() {
-        use RebalanceMode::Advise;
-        use RebalanceMode::Auto;
-        use RebalanceMode::Off;
+        use RebalanceMode::{Advise, Auto, Off};
         for (cluster, own, ended, expected) in [
             (Auto, None, 0, Auto),
             (Auto, None, 1, Advise),

@@ -1,8 +1,7 @@
 //! The notes and warnings of a plan on where a project's containers will not behave as under Docker Compose. Pure.
 
 use flocker_manifest::{Deployment, RouteDraft, ServiceDraft, route};
-use flocker_model::extended_socket;
-use flocker_model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy};
+use flocker_model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy, extended_socket};
 
 use super::groups::has_volume;
 use crate::model::Decode as _;

@@ -1,6 +1,6 @@
 //! Pins the images of a deployment by their ids, so that every node runs the same one.
 //!
-//! Nodes may hold different images under one tag. [`choose`] decides which of them is meant; it never
+//! Nodes may hold different images under one tag. `choose` decides which of them is meant; it never
 //! returns to an older image only because the deployment was made on a node that still has it.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -78,12 +78,7 @@ pub async fn prepare(
 
 /// The services that do not work now, so that returning to their present state would not help.
 async fn broken(cx: &Arc<Context>) -> BTreeSet<ServiceId> {
-    use ServiceState::Completed;
-    use ServiceState::Failed;
-    use ServiceState::Starting;
-    use ServiceState::Stopped;
-    use ServiceState::Unhealthy;
-    use ServiceState::Waiting;
+    use ServiceState::{Completed, Failed, Starting, Stopped, Unhealthy, Waiting};
     let services = examination::current_status(cx).await.services.into_iter();
     let broken = services.filter(|service| {
         matches!(service.state, Starting | Unhealthy | Stopped | Waiting | Completed | Failed)

@@ -2,8 +2,7 @@
 
 use flocker_gossip::model::SecretName;
 use flocker_manifest::route::rules::Rule;
-use flocker_proxy::RouteTable;
-use flocker_proxy::{Htpasswd, HttpRoute, Redirect, TrustedNet};
+use flocker_proxy::{Htpasswd, HttpRoute, Redirect, RouteTable, TrustedNet};
 use flocker_routes_core::sites::{Entry, Sites};
 
 /// Reads the password file in a secret.

@@ -6,9 +6,7 @@ use std::net::SocketAddr;
 use flocker_base::Epoch;
 use flocker_gossip::map::MapView;
 
-pub mod config;
-
-use crate::context::Context;
+use super::Context;
 
 /// Serves the cluster's routes on this node.
 pub trait Routes: Send + Sync {
