@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use clap::ValueEnum;
 use flocker_simulator::now;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod data;
 pub(crate) mod dns;
+pub(crate) mod expected;
 pub(crate) mod floating;
+pub(crate) mod machines;
 pub(crate) mod members;
 pub(crate) mod pair;
 pub(crate) mod promises;
@@ -21,14 +24,14 @@ use crate::machine::containers::Container;
 /// How long after a command has returned its containers may still be stopping.
 const STOPPING: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 pub(crate) enum Check {
     NoPanic,
     /// No node writes to a volume after a later master has.
     OneWriter,
     /// Writes are lost only on request, or in a failover, which loses the last seconds.
     NoDataLost,
-    /// What a failover has lost is still in a branch.
+    /// What a failover or a command has replaced is still in a snapshot or a branch.
     LostWritesKept,
     /// No unforced command stops a member that a majority needs.
     MajorityKept,
@@ -57,6 +60,22 @@ pub(crate) enum Check {
     RestoredStateExisted,
     /// A name's records are never empty, are written by a majority, and come to list the live nodes.
     DnsFollowsHealth,
+    /// A command that status, an error or a success advises does what they say.
+    AdviceWorks,
+    /// Status names a node whose disk takes no more files.
+    FaultReported,
+    /// After a node has lost storage or its address, its services return, or status names a problem.
+    ReturnsOrReports,
+    /// A deployment, `down` or `run` has the effects that the model expects, and no others.
+    ChangeAsModelled,
+    /// A rollback, restore, clone or undo gives the code and the data of its point.
+    WayBackAsModelled,
+    /// When data has been set back with success, a replica has it.
+    SetBackReplicated,
+    /// Only a deployment or a route command opens a restricted path, or takes a route away.
+    AccessAsModelled,
+    /// `deploy --check` accepts a file if and only if `deploy` does.
+    CheckAgrees,
 }
 
 pub(crate) fn on_start(container: &Container) {
@@ -64,10 +83,11 @@ pub(crate) fn on_start(container: &Container) {
     history.releases.entry(container.release).or_insert(now());
     history.starts.push((now(), container.service));
     let launch = &container.launch;
-    if let Some(time) = launch.environment.get("FLOCKER_SCHEDULED_AT")
-        && !history.scheduled_runs.insert((launch.service, launch.epoch.generation, time.clone()))
-    {
-        let text = format!("{} ran twice for {time}", container.service);
-        history.violate(Check::ScheduledRunOnce, container.service.project, text);
+    if let Some(time) = launch.environment.get("FLOCKER_SCHEDULED_AT") {
+        let run = (launch.service, launch.epoch.generation, time.clone());
+        let is_first = history.scheduled_runs.insert(run);
+        let outcome =
+            is_first.then_some(()).ok_or(format!("{} ran twice for {time}", container.service));
+        history.judge(Check::ScheduledRunOnce, container.service.project, outcome);
     }
 }

@@ -6,13 +6,17 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
+use flocker_replicate::backend::memory::Operation;
 use flocker_simulator::now;
 use tokio::time::sleep;
 
+pub(crate) mod lasting;
+
 use crate::cluster::machines;
-use crate::history::{Effect, Outcome, history};
-use crate::machine::Machine;
+use crate::effects::{Effect, Effects};
+use crate::history::{Outcome, history};
 use crate::machine::containers::KILLED;
+use crate::machine::{Machine, Shortage};
 use crate::random::{chance, pick, seconds, try_pick};
 
 pub(crate) const KILLED_CLIENT: &str = "killed client";
@@ -36,6 +40,11 @@ pub(crate) struct Fault {
 }
 
 const fn fault(name: &'static str, inject: Inject) -> Fault {
+    Fault { name, effects: &[Effect::Fault, Effect::Outage], inject }
+}
+
+/// A fault that leaves replication and leases alone, and so explains no loss of data.
+const fn mishap(name: &'static str, inject: Inject) -> Fault {
     Fault { name, effects: &[Effect::Fault], inject }
 }
 
@@ -44,26 +53,35 @@ pub(crate) const POWER_LOSS: Fault = fault("power loss", |machine| {
     keep_down(machine)
 });
 pub(crate) const ISOLATION: Fault = fault("isolation", |machine| cut(&[machine], &machines(), 1.0));
+pub(crate) const AGENT_CRASH: Fault = fault("agent crash", |machine| {
+    machine.kill_agent();
+    keep_down(machine)
+});
+pub(crate) const FULL_DISK: Fault = fault("full disk", |machine| run_out(machine, Shortage::Bytes));
+pub(crate) const NO_INODES: Fault =
+    fault("no inodes", |machine| run_out(machine, Shortage::Inodes));
+pub(crate) const STALLED_REPLICATION: Fault = fault("stalled replication", |machine| {
+    let fail = |times| machine.storage.iter().for_each(|it| it.fail(Operation::Send, times));
+    fail(u32::MAX);
+    Box::new(move || fail(0))
+});
 const AGENT_PAUSE: Fault = fault("agent pause", |machine| {
     let agent = machine.state().agent.clone();
     agent.iter().for_each(|agent| agent.process.set_paused(true));
     Box::new(move || agent.iter().for_each(|agent| agent.process.set_paused(false)))
 });
-pub(crate) const SLOW_DOCKER: Fault = fault("slow Docker", |machine| {
+pub(crate) const SLOW_DOCKER: Fault = mishap("slow Docker", |machine| {
     machine.state().docker_delay = seconds(0.5..12.0);
     Box::new(|| machine.state().docker_delay = Duration::ZERO)
 });
 
-pub(crate) const ALL: [Fault; 16] = [
+pub(crate) const ALL: [Fault; 18] = [
     POWER_LOSS,
     ISOLATION,
-    fault("agent crash", |machine| {
-        machine.kill_agent();
-        keep_down(machine)
-    }),
+    AGENT_CRASH,
     Fault {
         name: "agent restart",
-        effects: &[Effect::Fault, Effect::Stop],
+        effects: &[Effect::Fault, Effect::Outage, Effect::Interrupt],
         inject: |machine| {
             machine.state().agent.iter().for_each(|agent| agent.shutdown.cancel());
             keep_down(machine)
@@ -73,9 +91,9 @@ pub(crate) const ALL: [Fault; 16] = [
     fault("partition", |machine| cut(&[machine, partner(machine)], &machines(), 1.0)),
     fault("broken link", |machine| cut(&[machine], &[partner(machine)], 1.0)),
     fault("one-way link", |machine| {
-        let to = partner(machine).address;
-        set_loss(machine.address, to, 1.0);
-        Box::new(move || set_loss(machine.address, to, 0.0))
+        let to = partner(machine).address();
+        set_loss(machine.address(), to, 1.0);
+        Box::new(move || set_loss(machine.address(), to, 0.0))
     }),
     fault("packet loss", |machine| cut(&[machine], &machines(), 0.2)),
     fault("clock jump", |machine| {
@@ -84,32 +102,27 @@ pub(crate) const ALL: [Fault; 16] = [
         machine.host.set_clock_offset(offset * 1000);
         Box::new(|| machine.host.set_clock_offset(0))
     }),
-    fault("full disk", |machine| {
-        machine.set_disk_full(true);
-        Box::new(|| machine.set_disk_full(false))
-    }),
+    FULL_DISK,
+    NO_INODES,
+    STALLED_REPLICATION,
     fault("slow disk", |machine| {
         machine.host.set_slow_disk(true);
         Box::new(|| machine.host.set_slow_disk(false))
     }),
     SLOW_DOCKER,
-    fault("registry outage", |machine| {
+    mishap("registry outage", |machine| {
         machine.state().is_registry_down = true;
         Box::new(|| machine.state().is_registry_down = false)
     }),
-    Fault {
-        name: "docker stop",
-        effects: &[Effect::Fault, Effect::Stop],
-        inject: |machine| {
-            let stopped = machine.containers().docker_stop();
-            Box::new(move || {
-                if let Some(own) = stopped {
-                    machine.containers().docker_start(own);
-                }
-            })
-        },
-    },
-    fault("container crash", |machine| {
+    mishap("docker stop", |machine| {
+        let stopped = machine.containers().docker_stop();
+        Box::new(move || {
+            if let Some(own) = stopped {
+                machine.containers().docker_start(own);
+            }
+        })
+    }),
+    mishap("container crash", |machine| {
         let mut containers = machine.containers();
         if let Some(id) = try_pick(containers.running.keys().copied()) {
             containers.end(id, KILLED);
@@ -135,9 +148,15 @@ fn set_loss(from: Ipv4Addr, to: Ipv4Addr, loss: f64) {
 pub(crate) fn are_connected(one: usize, other: usize) -> bool {
     let all = machines();
     let sends = |from: &Machine, to: &Machine| {
-        from.state().agent.is_some() && !locked(&BROKEN).contains(&(from.address, to.address))
+        let link = (from.address(), to.address());
+        from.state().agent.is_some() && !locked(&BROKEN).contains(&link)
     };
     one == other || (sends(all[one], all[other]) && sends(all[other], all[one]))
+}
+
+fn run_out(machine: &'static Machine, shortage: Shortage) -> Box<dyn FnOnce()> {
+    machine.set_shortage(Some(shortage));
+    Box::new(|| machine.set_shortage(None))
 }
 
 fn keep_down(machine: &'static Machine) -> Box<dyn FnOnce()> {
@@ -147,15 +166,18 @@ fn keep_down(machine: &'static Machine) -> Box<dyn FnOnce()> {
 
 fn partner(machine: &Machine) -> &'static Machine {
     let other = pick(machines().into_iter().filter(|other| other.index != machine.index));
-    history().note("", &format!("  with {}", other.name));
+    let mut history = history();
+    history.note("", &format!("  with {}", other.name));
+    history.actions.last_mut().expect("the fault has begun").effects.nodes.push(other.index);
     other
 }
 
 /// Loses a share of the datagrams between a group and those of the others that are not in it.
 fn cut(group: &[&Machine], others: &[&Machine], loss: f64) -> Box<dyn FnOnce()> {
     let outside = others.iter().filter(|other| group.iter().all(|own| own.index != other.index));
-    let links: Vec<_> =
-        outside.flat_map(|other| group.iter().map(|own| (own.address, other.address))).collect();
+    let links: Vec<_> = outside
+        .flat_map(|other| group.iter().map(|own| (own.address(), other.address())))
+        .collect();
     let set = move |loss| {
         for (a, b) in &links {
             set_loss(*a, *b, loss);
@@ -171,6 +193,10 @@ impl Fault {
         Self { name, ..self }
     }
 
+    pub(crate) fn loses_storage(self) -> bool {
+        self.effects.contains(&Effect::LoseStorage)
+    }
+
     /// Lets the fault last while `work` runs.
     pub(crate) async fn during<T>(
         self,
@@ -181,7 +207,7 @@ impl Fault {
         let number = history().begin(
             self.name,
             "",
-            self.effects,
+            Effects { kinds: self.effects, nodes: vec![machine.index], ..Effects::default() },
             format!("{}: FAULT {}", machine.name, self.name),
         );
         let heal = (self.inject)(machine);
@@ -193,19 +219,9 @@ impl Fault {
     }
 }
 
-/// Injects one fault after another until the given time.
-pub(crate) async fn run(enabled: &[Fault], until: Duration) {
-    loop {
-        sleep(seconds(1.0..12.0).min(until.saturating_sub(now()))).await;
-        if now() >= until {
-            return;
-        }
-        let healthy =
-            machines().into_iter().filter(|machine| !locked(&AFFECTED).contains(&machine.index));
-        if let Some(machine) = try_pick(healthy) {
-            pick(enabled).during(machine, sleep(seconds(1.5..25.0))).await;
-        }
-    }
+/// Whether this machine has a fault now.
+pub(crate) fn affects(machine: &Machine) -> bool {
+    locked(&AFFECTED).contains(&machine.index)
 }
 
 /// Pauses an agent while it waits for Docker, so that its requests have long timed out when it resumes.

@@ -1,4 +1,4 @@
-//! What has happened in this run: the operators' commands, the faults, and what the containers did.
+//! What has happened in this run: the operators' commands, the faults, what the containers did, and the verdicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -11,11 +11,15 @@ use flocker_simulator::now;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::Check;
+use crate::effects::{Effect, Effects};
+use crate::known;
 use crate::projects::Service;
 use crate::runner::child::Terminal;
 
 /// How many lines of the history a violation shows.
 const SHOWN_LINES: usize = 40;
+/// The time without an outage in which the agents finish or give up a command whose outcome is unknown.
+const AFTERMATH: Duration = Duration::from_secs(40);
 
 static HISTORY: LazyLock<Mutex<History>> = LazyLock::new(Mutex::default);
 
@@ -31,23 +35,8 @@ pub(crate) fn unless_locked() -> Option<MutexGuard<'static, History>> {
 pub(crate) enum Outcome {
     Done,
     Refused,
-    /// It runs, has failed or was killed, and may have had any part of its effect.
+    /// It runs, has failed or was killed. Each of its effects happens once, or not at all.
     Unknown,
-}
-
-/// What an action is allowed to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    /// Runs another definition.
-    Redefine,
-    /// Stops containers, whatever that does to a majority.
-    Stop,
-    /// Returns data to an earlier state, or removes it.
-    SetBack,
-    /// Declares a node gone, which may still run.
-    Override,
-    /// A fault, after which a volume may fail over.
-    Fault,
 }
 
 /// A command or a fault.
@@ -57,7 +46,7 @@ pub(crate) struct Action {
     /// Empty if it concerns all.
     pub(crate) project: &'static str,
     pub(crate) text: String,
-    pub(crate) effects: &'static [Effect],
+    pub(crate) effects: Effects,
     pub(crate) began: Duration,
     pub(crate) ended: Duration,
     pub(crate) outcome: Outcome,
@@ -65,7 +54,7 @@ pub(crate) struct Action {
 
 impl Action {
     pub(crate) fn is_fault(&self) -> bool {
-        self.effects.contains(&Effect::Fault)
+        self.effects.has(Effect::Fault)
     }
 
     pub(crate) fn concerns(&self, project: &str) -> bool {
@@ -78,6 +67,7 @@ impl Action {
 }
 
 /// A service's file holds the number of its last write.
+#[derive(Clone)]
 pub(crate) struct Write {
     /// The number that it has replaced.
     pub(crate) previous: Option<usize>,
@@ -86,6 +76,8 @@ pub(crate) struct Write {
     pub(crate) node: usize,
     pub(crate) volume: VolumeId,
     pub(crate) epoch: Epoch,
+    /// When its container started.
+    pub(crate) started: Duration,
     pub(crate) at: Duration,
 }
 
@@ -101,7 +93,16 @@ pub(crate) struct Loss {
 pub(crate) struct Violation {
     pub(crate) check: Check,
     pub(crate) text: String,
+    /// The name of the known fault whose signature it has.
+    pub(crate) known: Option<String>,
     pub(crate) history: Vec<String>,
+}
+
+/// How often a check has reached a verdict, and how often an excuse has prevented one.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Verdicts {
+    pub(crate) judged: usize,
+    pub(crate) excused: usize,
 }
 
 #[derive(Default)]
@@ -110,9 +111,15 @@ pub(crate) struct History {
     /// Each with its time and its project.
     lines: Vec<(Duration, &'static str, String)>,
     pub(crate) actions: Vec<Action>,
+    /// The steps of the schedule that have run.
+    pub(crate) steps: Vec<usize>,
     pub(crate) writes: Vec<Write>,
     pub(crate) starts: Vec<(Duration, Service)>,
     pub(crate) losses: Vec<Loss>,
+    /// The commands that have accounted for a loss of a service's data. None does so twice.
+    pub(crate) spent: BTreeSet<(usize, Service)>,
+    /// What each service's file holds in the snapshot that a command has named.
+    pub(crate) targets: BTreeMap<(usize, Service), Option<usize>>,
     /// When each release first ran.
     pub(crate) releases: BTreeMap<u32, Duration>,
     /// When the deployment of each release began.
@@ -120,6 +127,7 @@ pub(crate) struct History {
     pub(crate) refused_releases: Vec<(&'static str, u32)>,
     /// With the generation of the lease, because a forced promotion may repeat a run.
     pub(crate) scheduled_runs: BTreeSet<(ServiceId, u32, String)>,
+    pub(crate) verdicts: BTreeMap<Check, Verdicts>,
     pub(crate) violations: Vec<Violation>,
 }
 
@@ -137,12 +145,11 @@ impl History {
         &mut self,
         name: &'static str,
         project: &'static str,
-        effects: &'static [Effect],
+        effects: Effects,
         text: String,
     ) -> usize {
         let number = self.actions.len();
         self.note(project, &format!("#{number} {text}"));
-        let outcome = Outcome::Unknown;
         self.actions.push(Action {
             name,
             project,
@@ -150,7 +157,7 @@ impl History {
             effects,
             began: now(),
             ended: Duration::MAX,
-            outcome,
+            outcome: Outcome::Unknown,
         });
         number
     }
@@ -173,7 +180,38 @@ impl History {
         })
     }
 
-    /// The actions that may have had this effect on a project between two times.
+    /// The last moment at which an action can have an effect.
+    pub(crate) fn effective_until(&self, action: &Action) -> Duration {
+        if action.outcome != Outcome::Unknown {
+            return action.ended;
+        }
+        let outages = self.actions.iter().filter(|other| other.effects.has(Effect::Outage));
+        outages.fold(action.ended.saturating_add(AFTERMATH), |until, outage| {
+            if outage.began <= until {
+                until.max(outage.ended.saturating_add(AFTERMATH))
+            } else {
+                until
+            }
+        })
+    }
+
+    /// The actions that may have had this effect on a project between two times, with their numbers.
+    pub(crate) fn numbered_causes<'a>(
+        &'a self,
+        effect: Effect,
+        project: &'a str,
+        from: Duration,
+        to: Duration,
+    ) -> impl Iterator<Item = (usize, &'a Action)> {
+        self.actions.iter().enumerate().filter(move |(_, action)| {
+            action.outcome != Outcome::Refused
+                && action.effects.has(effect)
+                && action.concerns(project)
+                && action.began <= to
+                && self.effective_until(action) >= from
+        })
+    }
+
     pub(crate) fn causes<'a>(
         &'a self,
         effect: Effect,
@@ -181,23 +219,58 @@ impl History {
         from: Duration,
         to: Duration,
     ) -> impl Iterator<Item = &'a Action> {
-        self.actions.iter().filter(move |action| {
-            let from = if action.outcome == Outcome::Unknown { Duration::ZERO } else { from };
-            action.outcome != Outcome::Refused
-                && action.effects.contains(&effect)
-                && action.concerns(project)
-                && action.overlaps(from, to)
-        })
+        self.numbered_causes(effect, project, from, to).map(|(_, action)| action)
+    }
+
+    /// The actions that may have had this effect on one service, or on its volume, from a time until now.
+    pub(crate) fn causes_on(
+        &self,
+        effect: Effect,
+        service: Service,
+        since: Duration,
+    ) -> impl Iterator<Item = &Action> {
+        self.causes(effect, service.project, since, now())
+            .filter(move |action| action.effects.reaches(effect, service))
     }
 
     pub(crate) fn has_cause(&self, effect: Effect, project: &str, since: Duration) -> bool {
         self.causes(effect, project, since, now()).next().is_some()
     }
 
+    /// Whether a command had declared this node gone by that time. The user then vouches for what it does.
+    pub(crate) fn is_gone(&self, node: usize, at: Duration) -> bool {
+        self.causes(Effect::DeclareGone, "", Duration::ZERO, at)
+            .any(|action| action.effects.nodes.contains(&node))
+    }
+
+    pub(crate) fn hold(&mut self, check: Check) {
+        self.verdicts.entry(check).or_default().judged += 1;
+    }
+
+    pub(crate) fn excuse(&mut self, check: Check) {
+        self.verdicts.entry(check).or_default().excused += 1;
+    }
+
+    /// Returns whether the check holds.
+    pub(crate) fn judge(
+        &mut self,
+        check: Check,
+        project: &'static str,
+        outcome: Result<(), String>,
+    ) -> bool {
+        let holds = outcome.is_ok();
+        match outcome {
+            Ok(()) => self.hold(check),
+            Err(text) => self.violate(check, project, text),
+        }
+        holds
+    }
+
     pub(crate) fn violate(&mut self, check: Check, project: &'static str, text: String) {
         self.violate_at(now(), check, project, text);
     }
 
+    /// Keeps the first violation of each check, and of each known fault.
     pub(crate) fn violate_at(
         &mut self,
         at: Duration,
@@ -205,7 +278,9 @@ impl History {
         project: &'static str,
         text: String,
     ) {
-        if self.violations.iter().any(|earlier| earlier.check == check) {
+        self.verdicts.entry(check).or_default().judged += 1;
+        let known = known::find(check, &text).map(str::to_owned);
+        if self.violations.iter().any(|earlier| earlier.check == check && earlier.known == known) {
             return;
         }
         let is_related = |own: &str| own.is_empty() || project.is_empty() || own == project;
@@ -214,6 +289,6 @@ impl History {
             related.rev().take(SHOWN_LINES).map(|(.., line)| line.clone()).collect();
         history.reverse();
         self.note(project, &format!("VIOLATED {check:?}: {text}"));
-        self.violations.push(Violation { check, text, history });
+        self.violations.push(Violation { check, text, known, history });
     }
 }

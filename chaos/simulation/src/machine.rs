@@ -24,15 +24,16 @@ mod engine;
 mod restic;
 
 use crate::history::history;
+use crate::random::{pick, within};
 use containers::Containers;
 
-const DISK_BYTES: u64 = 100 << 30;
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Machine {
     pub(crate) index: usize,
     pub(crate) name: String,
-    pub(crate) address: Ipv4Addr,
+    /// The size of its disk, and how much of that is taken while it is not full.
+    disk: PoolSpace,
     pub(crate) host: &'static Host,
     directory: PathBuf,
     join: Option<String>,
@@ -49,11 +50,20 @@ pub(crate) struct State {
     pub(crate) down_until: Duration,
     /// It has the floating address before this.
     pub(crate) address_until: BootTime,
-    pub(crate) is_disk_full: bool,
+    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) shortage: Option<Shortage>,
     /// Added to each answer of Docker.
     pub(crate) docker_delay: Duration,
     pub(crate) is_registry_down: bool,
     pub(crate) images: docker::Images,
+}
+
+/// What a disk has run out of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    Bytes,
+    /// Writes fail as on a full disk, although bytes are free.
+    Inodes,
 }
 
 #[derive(Clone)]
@@ -71,16 +81,16 @@ impl Machine {
         let machine: &Self = Box::leak(Box::new(Self {
             index: index.into(),
             name,
-            address,
+            disk: choose_disk(),
             host: Host::new(address, directory.clone()),
             directory,
             join,
             storage: [(); 2].map(|()| Arc::new(MemoryBackend::new().expect("it is created"))),
-            state: Mutex::default(),
+            state: Mutex::new(State { address: Some(address), ..State::default() }),
             containers: Mutex::new(Containers::new(index.into())),
         }));
         machine.reboot();
-        machine.set_disk_full(false);
+        machine.set_shortage(None);
         let guard = guard::serve(&machine.directory, |agent, request| {
             machine.containers().ask_guard(agent, request)
         });
@@ -97,6 +107,11 @@ impl Machine {
         locked(&self.containers)
     }
 
+    pub(crate) fn address(&self) -> Ipv4Addr {
+        self.state().address.expect("it has one from the start")
+    }
+
+    /// Whether it has the floating address.
     pub(crate) fn has_address(&self) -> bool {
         let now = self.containers().clock.boot();
         now < self.state().address_until
@@ -110,13 +125,14 @@ impl Machine {
         Client::new(self.socket(), Duration::from_secs(10))
     }
 
-    pub(crate) fn set_disk_full(&self, is_full: bool) {
-        self.state().is_disk_full = is_full;
-        let free_bytes = if is_full { 0 } else { DISK_BYTES / 2 };
+    pub(crate) fn set_shortage(&self, shortage: Option<Shortage>) {
+        self.state().shortage = shortage;
+        let full =
+            PoolSpace { used_bytes: self.disk.used_bytes + self.disk.free_bytes, free_bytes: 0 };
         for backend in &self.storage {
-            backend.set_space(PoolSpace { used_bytes: DISK_BYTES - free_bytes, free_bytes });
+            backend.set_space(if shortage == Some(Shortage::Bytes) { full } else { self.disk });
             for operation in [Operation::Snapshot, Operation::Receive] {
-                backend.fail(operation, if is_full { u32::MAX } else { 0 });
+                backend.fail(operation, if shortage.is_some() { u32::MAX } else { 0 });
             }
         }
     }
@@ -143,7 +159,7 @@ impl Machine {
 
     pub(crate) fn tick(&'static self) {
         let mut state = self.state();
-        self.containers().tick(state.is_disk_full);
+        self.containers().tick(state.shortage.is_some());
         if state.agent.as_ref().is_some_and(|agent| agent.has_ended) {
             state.down_until = state.down_until.max(now() + RESTART_DELAY);
             drop(state);
@@ -187,7 +203,7 @@ impl Machine {
             storage: StorageChoice::Auto,
             pool_bytes: None,
             socket: self.socket(),
-            bind: self.address.into(),
+            bind: self.address().into(),
             control_port: 4523,
             data_port: 4524,
             http: None,
@@ -216,11 +232,18 @@ impl Machine {
     }
 }
 
+fn choose_disk() -> PoolSpace {
+    let bytes: u64 = pick([8, 100, 100, 2000]) << 30;
+    let used_bytes = bytes / 100 * within(5..70);
+    PoolSpace { used_bytes, free_bytes: bytes - used_bytes }
+}
+
 #[derive(Debug)]
 struct StateDisk(usize);
 
 impl Disk for StateDisk {
     fn free_bytes(&self) -> Option<u64> {
-        crate::cluster::machines()[self.0].state().is_disk_full.then_some(0)
+        let shortage = crate::cluster::machines()[self.0].state().shortage;
+        (shortage == Some(Shortage::Bytes)).then_some(0)
     }
 }

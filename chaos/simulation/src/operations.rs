@@ -1,26 +1,28 @@
-//! The operators: each runs one command after another, through any node.
+//! Runs the command line, and records what came of it.
 
 use std::time::Duration;
 
 use flocker::api::ErrorCode;
 use flocker_simulator::now;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 pub(crate) mod catalog;
 #[cfg(test)]
 mod tests;
 
+use crate::checks::data;
 use crate::checks::promises::{Promise, Watch};
 use crate::cluster::{self, Client, Finished};
+use crate::effects::{Effects, value_of};
 use crate::faults::KILLED_CLIENT;
-use crate::history::{Effect, Outcome, history};
+use crate::history::{Outcome, history};
 use crate::machine::Machine;
-use crate::projects::Release;
-use crate::random::{chance, pick, seconds};
-use catalog::{Operation, Target};
+use crate::projects::{self, Release};
 
+/// The name of the commands that create the cluster and its first release.
+pub(crate) const SET_UP: &str = "set-up";
 /// An operator interrupts a command that takes longer.
-const PATIENCE: Duration = Duration::from_secs(45);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(45);
 const REFUSALS: [ErrorCode; 7] = [
     ErrorCode::Usage,
     ErrorCode::NotFound,
@@ -36,15 +38,15 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// One run of the command line.
+#[derive(Clone)]
 pub(crate) struct Command {
     pub(crate) name: &'static str,
     pub(crate) via: &'static Machine,
     /// Empty if it concerns the cluster.
     pub(crate) project: &'static str,
     pub(crate) line: String,
-    pub(crate) effects: &'static [Effect],
     pub(crate) promise: Option<Promise>,
-    release: Option<u32>,
+    pub(crate) release: Option<u32>,
     pub(crate) patience: Duration,
 }
 
@@ -52,16 +54,14 @@ impl Command {
     pub(crate) fn new(via: &'static Machine, project: &'static str, line: &str) -> Self {
         let line =
             if project.is_empty() { line.to_owned() } else { format!("-p {project} {line}") };
-        Self {
-            name: "upkeep",
-            via,
-            project,
-            line,
-            effects: &[],
-            promise: None,
-            release: None,
-            patience: PATIENCE,
-        }
+        Self { name: SET_UP, via, project, line, promise: None, release: None, patience: PATIENCE }
+    }
+
+    /// A command as Flocker has printed it, without the program's name.
+    pub(crate) fn advised(via: &'static Machine, line: &str) -> Self {
+        let named = line.split_whitespace().find_map(projects::project_of);
+        let project = value_of(line, "-p").map(|name| &*name.to_owned().leak()).or(named);
+        Self { name: "advice", project: project.unwrap_or_default(), ..Self::new(via, "", line) }
     }
 
     /// Builds the release's image on the node, as the operator would.
@@ -74,42 +74,88 @@ impl Command {
             &format!("deploy -f {} --remove-orphans {options}", release.write()),
         );
         let promise = options.contains("--wait").then_some(Promise::Released(release.number));
-        Self { effects: &[Effect::Redefine], release: Some(release.number), promise, ..command }
+        Self { release: Some(release.number), promise, ..command }
     }
 
     /// Returns its output, or its error.
     pub(crate) async fn run(self) -> Result<String, String> {
+        let report = self.attempt().await;
+        report.result()?;
+        Ok(report.stdout)
+    }
+
+    pub(crate) async fn attempt(&self) -> Report {
         let text = format!("{}: flocker {}", self.via.name, self.line);
-        let number = history().begin(self.name, self.project, self.effects, text.clone());
+        let number =
+            history().begin(self.name, self.project, Effects::of(&self.line), text.clone());
+        data::on_command(number);
         let mut watch = Watch::new(number, self.promise);
         let running = timeout(self.patience, Client::start(self.via, &self.line).finish());
         let Ok(Finished { code, stdout, stderr }) = watch.during(running).await else {
             let mut history = history();
-            let fault = history.begin(
-                KILLED_CLIENT,
-                self.project,
-                &[],
-                format!("the client of #{number} is killed"),
-            );
+            let killed = format!("the client of #{number} is killed");
+            let fault = history.begin(KILLED_CLIENT, self.project, Effects::default(), killed);
             history.end_silently(fault, Outcome::Done);
             history.end_silently(number, Outcome::Unknown);
-            return Err(format!("'{text}' did not end"));
+            let [stdout, stderr] = [String::new(), String::new()];
+            return Report { number, text, outcome: Outcome::Unknown, code: None, stdout, stderr };
         };
-        if code == 0 {
-            history().end(number, Outcome::Done, "ok");
-            tokio::spawn(watch.verify(format!("{stdout}{stderr}")));
-            return Ok(stdout);
-        }
         // A command that has reported a step has not refused as a whole.
         let has_acted = stdout.lines().any(|line| !line.starts_with("Project "));
         let is_refused = !has_acted && REFUSALS.iter().any(|refusal| refusal.exit_code() == code);
-        let error = format!("exit {code}: {}", stderr.lines().last().unwrap_or_default());
-        history().end(number, if is_refused { Outcome::Refused } else { Outcome::Unknown }, &error);
-        if is_refused {
-            history().refused_releases.extend(self.release.map(|release| (self.project, release)));
-            watch.verify_refusal();
+        let outcome = match code {
+            0 => Outcome::Done,
+            _ if is_refused => Outcome::Refused,
+            _ => Outcome::Unknown,
+        };
+        let report = Report { number, text, outcome, code: Some(code), stdout, stderr };
+        history().end(number, outcome, &report.error().unwrap_or("ok".to_owned()));
+        match outcome {
+            Outcome::Done => drop(tokio::spawn(watch.verify(report.output()))),
+            Outcome::Refused => {
+                history().refused_releases.extend(self.release.map(|it| (self.project, it)));
+                watch.verify_refusal();
+            }
+            Outcome::Unknown => {}
         }
-        Err(format!("'{text}' ended with {error}"))
+        report
+    }
+}
+
+/// What a command has said.
+pub(crate) struct Report {
+    /// The number of its action in the history.
+    pub(crate) number: usize,
+    text: String,
+    pub(crate) outcome: Outcome,
+    /// None if the operator has interrupted it.
+    code: Option<u8>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+impl Report {
+    pub(crate) fn output(&self) -> String {
+        format!("{}{}", self.stdout, self.stderr)
+    }
+
+    /// The last line of a failure, with its message and its hint.
+    pub(crate) fn error(&self) -> Option<String> {
+        match self.code {
+            Some(0) => None,
+            Some(code) => {
+                Some(format!("exit {code}: {}", self.stderr.lines().last().unwrap_or_default()))
+            }
+            None => Some("no end".to_owned()),
+        }
+    }
+
+    pub(crate) fn has_obstacles(&self) -> bool {
+        self.code == Some(ErrorCode::CannotPlace.exit_code())
+    }
+
+    pub(crate) fn result(&self) -> Result<(), String> {
+        self.error().map_or(Ok(()), |error| Err(format!("'{}' had {error}", self.text)))
     }
 }
 
@@ -118,34 +164,4 @@ pub(crate) fn join(token: &str) -> &'static Machine {
     let machine = cluster::add(Some(token.trim().to_owned()));
     history().note("", &format!("{} joins", machine.name));
     machine
-}
-
-/// One operator, until the given time.
-pub(crate) async fn run(
-    enabled: &[&'static Operation],
-    projects: &[&'static str],
-    until: Duration,
-) {
-    loop {
-        // Operators often act at the same moment, as two pipelines for one commit do.
-        let next_round = Duration::from_secs((now().as_secs() + 1).next_multiple_of(4)) - now();
-        let pause = if chance(0.4) { next_round } else { seconds(0.2..6.0) };
-        if now() + pause >= until {
-            return;
-        }
-        sleep(pause).await;
-        let operation = pick(enabled);
-        let Some(mut command) = operation.command(&Target::choose(pick(projects))).await else {
-            continue;
-        };
-        command.patience = command.patience.min((until + PATIENCE / 5).saturating_sub(now()));
-        if chance(0.06) {
-            command.patience = seconds(0.005..3.0);
-        }
-        if let Ok(token) = command.run().await
-            && operation.name == catalog::ADD_NODE
-        {
-            join(&token);
-        }
-    }
 }

@@ -112,13 +112,63 @@ impl Service {
 
     /// The volume that it writes to.
     pub(crate) fn volume(self) -> Option<&'static str> {
-        match self.name {
-            "db" => Some("data"),
-            "app" | "worker" => Some("uploads"),
-            member if self.is_member() => Some(member),
-            _ => None,
-        }
+        volume_of(self.name)
+            .filter(|_| matches!(self.name, "db" | "app" | "worker") || self.is_member())
     }
+
+    /// The service without which it does not start.
+    pub(crate) fn dependency(self) -> Option<Self> {
+        let name = match self.name {
+            "app" => "db",
+            "replica" => PRIMARY.name,
+            _ => return None,
+        };
+        Some(Self { name, ..self })
+    }
+}
+
+/// The services and volumes of all applications, each with the replicated volume that holds its data.
+const NAMES: [(&str, &str); 18] = [
+    ("db", "data"),
+    ("data", "data"),
+    ("migrate", "data"),
+    ("app", "uploads"),
+    ("worker", "uploads"),
+    ("report", "uploads"),
+    ("uploads", "uploads"),
+    ("cache", "uploads"),
+    ("web", ""),
+    ("a", "a"),
+    ("b", "b"),
+    ("c", "c"),
+    ("d", "d"),
+    ("e", "e"),
+    ("primary", "primary"),
+    ("replica", "replica"),
+    ("setup", "certs"),
+    ("certs", "certs"),
+];
+
+pub(crate) fn volume_of(name: &str) -> Option<&'static str> {
+    NAMES.iter().find(|(own, volume)| *own == name && !volume.is_empty()).map(|(_, volume)| *volume)
+}
+
+/// The name in the Compose file for one in the cluster, such as `/db` or `copy-db`.
+pub(crate) fn local_name(name: &str) -> Option<&'static str> {
+    let last = name.rsplit(['/', '-']).next()?;
+    NAMES.iter().map(|(own, _)| *own).find(|own| *own == last)
+}
+
+/// The project with a service or volume of this name in the cluster.
+pub(crate) fn project_of(name: &str) -> Option<&'static str> {
+    if name.trim_start_matches('/').starts_with(COPY) {
+        return Some(COPY);
+    }
+    Some(match local_name(name)? {
+        "a" | "b" | "c" | "d" | "e" => STORE,
+        "primary" | "replica" | "setup" | "certs" => PAIR,
+        _ => SHOP,
+    })
 }
 
 impl fmt::Display for Service {

@@ -1,6 +1,5 @@
 //! Runs each seed in a process of its own, one on each core, and sums up their reports.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::PathBuf;
@@ -10,40 +9,16 @@ use std::sync::Mutex;
 use anyhow::{Context as _, Result, ensure};
 use flocker_base::sync::locked;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use serde::{Deserialize, Serialize};
 
 pub(crate) mod child;
+mod shrink;
+mod totals;
 
+use crate::Arguments;
 use crate::history::Violation;
-use crate::{Arguments, faults, operations};
+use totals::{Report, Totals};
 
 const REPORT_FILE: &str = "report.json";
-
-#[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Report {
-    trace: u64,
-    seconds: u64,
-    /// The first of each check.
-    violations: Vec<Violation>,
-    coverage: BTreeMap<String, Coverage>,
-}
-
-/// How often an operation, a fault or a probe has occurred.
-#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Coverage {
-    begun: usize,
-    succeeded: usize,
-    beside_operation: usize,
-    beside_fault: usize,
-}
-
-#[derive(Default)]
-struct Totals {
-    passed: u32,
-    failed: u32,
-    seconds: u64,
-    coverage: BTreeMap<String, Coverage>,
-}
 
 /// Returns whether all seeds have passed.
 pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
@@ -58,8 +33,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
         only.set(cpu);
         sched_setaffinity(None, &only).expect("the core is allowed");
         while let Some(seed) = next() {
-            let report = run_and_compare(seed, arguments);
-            locked(&totals).add(seed, report, arguments);
+            run_and_count(&Arguments { seed, ..arguments.clone() }, &totals);
         }
     };
     let allowed = sched_getaffinity(None)?;
@@ -68,19 +42,78 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
             scope.spawn(move || work(cpu));
         }
     });
-    let totals = locked(&totals);
-    let is_covered = !arguments.coverage || totals.print_coverage();
-    println!("{} minutes simulated", totals.seconds / 60);
-    println!("seeds: {} passed, {} failed", totals.passed, totals.failed);
-    Ok(is_covered && totals.failed == 0)
+    Ok(locked(&totals).print(arguments))
 }
 
-fn run_and_compare(seed: u64, arguments: &Arguments) -> Result<Report> {
-    let report = run_seed(seed, arguments)?;
-    ensure!(
-        !arguments.twice || report == run_seed(seed, arguments)?,
-        "two runs gave different traces"
+fn run_and_count(arguments: &Arguments, totals: &Mutex<Totals>) {
+    let report = run_and_compare(arguments);
+    let failure = report.as_ref().map(|report| failure(report, arguments));
+    let failed = {
+        let mut totals = locked(totals);
+        if let Ok(report) = &report {
+            totals.add(arguments.seed, report);
+        }
+        totals.count(matches!(failure, Ok(None)))
+    };
+    let (text, replay) = match (&report, failure) {
+        (_, Err(error)) => (error.to_string(), arguments.clone()),
+        (Ok(report), Ok(Some(violation))) => {
+            let may_shrink = failed <= arguments.shrink && arguments.log.is_none();
+            let shrunk = may_shrink.then(|| shrunk(arguments, report, violation)).flatten();
+            let (violation, replay) = shrunk.unwrap_or((violation.clone(), arguments.clone()));
+            let Violation { check, text, history, .. } = violation;
+            (format!("{check:?}: {text}\n{}", history.join("\n")), replay)
+        }
+        _ => return,
+    };
+    let options: Vec<String> = options(&replay)
+        .into_iter()
+        .map(|word| if word.contains(' ') { format!("'{word}'") } else { word })
+        .collect();
+    println!(
+        "seed {} FAILED {text}\n  replay: scripts/simulate {} --log info\n",
+        arguments.seed,
+        options.join(" ")
     );
+}
+
+fn failure<'a>(report: &'a Report, arguments: &Arguments) -> Option<&'a Violation> {
+    report.violations.iter().find(|violation| arguments.known || violation.known.is_none())
+}
+
+/// The same violation with as few steps as can be found.
+fn shrunk(
+    arguments: &Arguments,
+    report: &Report,
+    violation: &Violation,
+) -> Option<(Violation, Arguments)> {
+    let mut best = None;
+    shrink::minimize(report.steps.clone(), |steps| {
+        let fewer = Arguments { steps: Some(steps.to_vec()), ..arguments.clone() };
+        let is_same =
+            |other: &Violation| other.check == violation.check && other.known == violation.known;
+        let found = run_seed(&fewer).ok().and_then(|it| it.violations.into_iter().find(is_same));
+        found.map(|found| best = Some((found, fewer))).is_some()
+    });
+    best
+}
+
+/// The options that select this run of one seed.
+fn options(arguments: &Arguments) -> Vec<String> {
+    let mut words = vec!["--seed".to_owned(), arguments.seed.to_string()];
+    words.extend(arguments.model.then(|| "--model".to_owned()));
+    words.extend(arguments.known.then(|| "--known".to_owned()));
+    words.extend(arguments.only.iter().flat_map(|name| ["--only".to_owned(), name.clone()]));
+    if let Some(steps) = &arguments.steps {
+        let list = Vec::from_iter(steps.iter().map(ToString::to_string)).join(",");
+        words.extend(["--steps".to_owned(), list].into_iter().filter(|word| !word.is_empty()));
+    }
+    words
+}
+
+fn run_and_compare(arguments: &Arguments) -> Result<Report> {
+    let report = run_seed(arguments)?;
+    ensure!(!arguments.twice || report == run_seed(arguments)?, "two runs gave different traces");
     Ok(report)
 }
 
@@ -103,14 +136,14 @@ fn directory(seed: u64) -> Result<(PathBuf, File)> {
     }
 }
 
-fn run_seed(seed: u64, arguments: &Arguments) -> Result<Report> {
-    let (directory, _lock) = directory(seed)?;
+fn run_seed(arguments: &Arguments) -> Result<Report> {
+    let (directory, _lock) = directory(arguments.seed)?;
     // The only program that it can start, for a change of storage.
     symlink("/bin/cp", directory.join("cp"))?;
     let output = Command::new(std::env::current_exe()?)
-        .args(["--child", "--seed", &seed.to_string()])
+        .arg("--child")
+        .args(options(arguments))
         .args(arguments.log.iter().flat_map(|filter| ["--log", filter]))
-        .args(arguments.only.iter().flat_map(|name| ["--only", name]))
         .current_dir(&directory)
         .env_clear()
         .envs(["HOME", "PATH", "TMPDIR"].map(|name| (name, &directory)))
@@ -122,51 +155,4 @@ fn run_seed(seed: u64, arguments: &Arguments) -> Result<Report> {
     let ended =
         || format!("it ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr));
     Ok(serde_json::from_slice(&report.with_context(ended)?)?)
-}
-
-impl Totals {
-    fn add(&mut self, seed: u64, report: Result<Report>, arguments: &Arguments) {
-        let mut failure = report.as_ref().err().map(ToString::to_string);
-        let report = report.unwrap_or_default();
-        self.seconds += report.seconds;
-        for (name, own) in report.coverage {
-            let sum = self.coverage.entry(name).or_default();
-            sum.begun += own.begun;
-            sum.succeeded += own.succeeded;
-            sum.beside_operation += own.beside_operation;
-            sum.beside_fault += own.beside_fault;
-        }
-        if let Some(Violation { check, text, history }) = report.violations.first() {
-            failure = Some(format!("{check:?}: {text}\n{}", history.join("\n")));
-        }
-        match failure {
-            Some(failure) => {
-                let only: String =
-                    arguments.only.iter().flat_map(|name| [" --only '", name, "'"]).collect();
-                println!(
-                    "seed {seed} FAILED {failure}\n  replay: scripts/simulate --seed {seed}{only} --log info\n"
-                );
-                self.failed += 1;
-            }
-            None => self.passed += 1,
-        }
-    }
-
-    /// Returns whether everything has succeeded at least once, and has met both an operation and a fault.
-    fn print_coverage(&self) -> bool {
-        println!("{:24} begun  succeeded  beside an operation  beside a fault", "");
-        let mut is_complete = true;
-        for name in operations::names().chain(faults::names()).chain([faults::PROBE]) {
-            let Coverage { begun, succeeded, beside_operation, beside_fault } =
-                self.coverage.get(name).copied().unwrap_or_default();
-            let overlaps = name == faults::PROBE || (beside_operation > 0 && beside_fault > 0);
-            let has_worked = succeeded > 0 || name == operations::catalog::BROKEN_RELEASE;
-            let mark = if has_worked && overlaps { "" } else { "  NOT COVERED" };
-            is_complete &= mark.is_empty();
-            println!(
-                "{name:24} {begun:5} {succeeded:10} {beside_operation:20} {beside_fault:15}{mark}"
-            );
-        }
-        is_complete
-    }
 }

@@ -2,53 +2,88 @@
 
 use std::time::Duration;
 
-use flocker::api::Liveness;
-use flocker_simulator::now;
-use futures_util::future::join_all;
+use flocker::api::{Liveness, Status};
 use tokio::time::sleep;
 
+mod next_day;
 pub(crate) mod plan;
-mod repair;
+mod schedule;
 
 use crate::checks::settled::{self, is_quiet};
-use crate::checks::{Check, data, dns, floating, members, together};
+use crate::checks::{Check, data, dns, expected, floating, machines, members, together};
 use crate::cluster::{self, within};
-use crate::faults::{self, ISOLATION, POWER_LOSS, SLOW_DOCKER};
+use crate::faults::lasting;
 use crate::history::history;
 use crate::operations::{self, Command};
+use crate::operator::{self, Operator};
 use crate::projects::{Release, SHOP, VARIANT};
-use crate::random::{chance, pick, seconds};
-use plan::Plan;
+use crate::random::{chance, pick};
+use crate::{Arguments, life};
+use plan::{Ending, Plan};
 
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+/// One in so many seeds is a project's life on three nodes.
+const LIFE_EVERY: u64 = 7;
 
-pub(crate) async fn run(seed: u64, only: &[String]) {
-    let plan = Plan::choose(seed, only);
-    VARIANT.set(plan.variant).expect("a process runs one seed");
+pub(crate) async fn run(arguments: &Arguments) {
+    let Arguments { seed, only, .. } = arguments;
+    let selected = arguments.steps.as_deref();
     tokio::spawn(cluster::run());
-    if let Err(why) = set_up(&plan).await {
-        return history().violate(Check::Converges, "", format!("at the start, {why}"));
-    }
-    sleep(cluster::TICK).await;
-    let began = now();
-    disturb(&plan).await;
-    history().note("", "all faults have ended");
-    let recovered = recover(&plan, began).await;
-    data::verify(&[]);
-    if let Err(why) = recovered {
-        let status = settled::status(cluster::first()).await;
-        for problem in status.iter().flat_map(|status| &status.attention) {
-            history().note(
-                "",
-                &format!(
-                    "status: {} -> {}",
-                    problem.text,
-                    problem.command.as_deref().unwrap_or_default()
-                ),
-            );
-        }
+    let outcome = if arguments.model || (only.is_empty() && seed % LIFE_EVERY == LIFE_EVERY - 1) {
+        run_life(if arguments.model { 1 } else { 3 }, selected).await
+    } else {
+        run_cluster(&Plan::choose(*seed, only), selected).await
+    };
+    if let Err(why) = outcome {
+        operator::note_problems(&settled::problems().await.unwrap_or_default());
         history().violate(Check::Converges, "", why);
     }
+    data::verify(&[]);
+    history().hold(Check::NoPanic);
+}
+
+async fn run_life(nodes: usize, selected: Option<&[usize]>) -> Result<(), String> {
+    create_cluster(nodes).await?;
+    life::run(selected).await
+}
+
+async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), String> {
+    VARIANT.set(plan.variant).expect("a process runs one seed");
+    set_up(plan).await.map_err(|why| format!("at the start, {why}"))?;
+    sleep(cluster::TICK).await;
+    lasting::remember_storage();
+    schedule::run(plan, selected).await;
+    history().note("", "all faults have ended");
+    // Status gives no advice for what the agents mend by themselves, so they have the first turn.
+    within(SETTLE_LIMIT / 4, is_quiet).await.ok();
+    let (mut status, mut is_whole) = converge(plan).await?;
+    for project in plan.projects {
+        settled::one_release(project).await;
+    }
+    if !is_whole || chance(0.2) {
+        history().note("", "the next day");
+        within(SETTLE_LIMIT, async || next_day::run(plan.projects).await).await?;
+        (status, is_whole) = converge(plan).await?;
+        if !is_whole {
+            return Err("a new deployment has not made the cluster whole".to_owned());
+        }
+    }
+    floating::is_settled().await?;
+    let nodes: Vec<_> = settled::members(&status).iter().map(|machine| machine.index).collect();
+    data::verify(&nodes);
+    members::verify_replaced(&nodes);
+    dns::verify().await;
+    end(plan, &status).await;
+    Ok(())
+}
+
+async fn create_cluster(nodes: usize) -> Result<(), String> {
+    let first = cluster::add(None);
+    within(SETTLE_LIMIT, async || settled::status(first).await).await?;
+    for _ in 1..nodes {
+        add_node().await?;
+    }
+    within(SETTLE_LIMIT, is_quiet).await.map(drop)
 }
 
 async fn add_node() -> Result<(), String> {
@@ -68,12 +103,8 @@ async fn set_up(plan: &Plan) -> Result<(), String> {
     std::fs::create_dir("files")
         .and_then(|()| std::fs::write("files/imported", "1"))
         .expect("it is written");
-    let first = cluster::add(None);
-    within(SETTLE_LIMIT, async || settled::status(first).await).await?;
-    for _ in 1..plan.nodes {
-        add_node().await?;
-    }
-    within(SETTLE_LIMIT, is_quiet).await?;
+    create_cluster(plan.nodes).await?;
+    let first = cluster::first();
     if plan.has_address {
         Command::new(first, "", floating::ADD).run().await?;
     }
@@ -91,61 +122,43 @@ async fn set_up(plan: &Plan) -> Result<(), String> {
     Ok(())
 }
 
-async fn disturb(plan: &Plan) {
-    let until = now() + plan.length;
-    let outage = async {
-        if !plan.emergency.is_empty() {
-            let machine = if chance(0.35) {
-                cluster::first()
-            } else {
-                pick(cluster::machines().split_off(1))
-            };
-            let fault = if machine.index == 0 { ISOLATION } else { pick([ISOLATION, POWER_LOSS]) };
-            sleep(seconds(1.0..8.0)).await;
-            fault.during(machine, operations::run(&plan.emergency, plan.projects, until)).await;
-        }
-    };
-    tokio::join!(
-        join_all((0..plan.operators).map(|_| operations::run(
-            &plan.operations,
-            plan.projects,
-            until
-        ))),
-        join_all((0..plan.fault_lanes).map(|_| faults::run(&plan.faults, until))),
-        outage,
-    );
-    if plan.faults.iter().any(|fault| fault.name == SLOW_DOCKER.name) {
-        faults::pause_during_docker_requests(pick(cluster::machines())).await;
-    }
-}
-
-async fn recover(plan: &Plan, began: Duration) -> Result<(), String> {
-    // A broken release or a lost member can keep it from becoming quiet.
-    if within(SETTLE_LIMIT / 4, is_quiet).await.is_ok() {
-        for project in plan.projects {
-            settled::one_release(project).await;
-        }
-    }
-    within(SETTLE_LIMIT, async || repair::run(plan.projects, began).await).await?;
-    let status = within(SETTLE_LIMIT, async || {
-        if let Some(problem) = repair::follow_advice().await?.first() {
-            return Err(format!("status says: {}", problem.entry.text));
-        }
+/// Follows the advice of status, and does nothing else. Returns whether all runs, with nothing to attend to.
+async fn converge(plan: &Plan) -> Result<(Status, bool), String> {
+    let mut operator = Operator::default();
+    let (status, is_whole, is_excused) = within(SETTLE_LIMIT * 2, async || {
+        let mut problems = operator.follow_status().await?;
         let status = is_quiet().await?;
-        settled::has_no_stray_volume(&status).map(|()| status)
+        settled::has_no_stray_volume(&status)?;
+        if let Some(problem) = problems.iter().find(|it| !expected::is_explained(it, &status)) {
+            return Err(format!("status says {:?}: {}", problem.kind, problem.entry.text));
+        }
+        let mut is_excused = false;
+        for project in plan.projects {
+            is_excused |= !expected::all_serve(project, &problems)?;
+        }
+        problems.retain(|problem| !expected::is_past(problem));
+        let is_whole = problems.is_empty() && expected::is_whole(plan.projects, &status);
+        Ok((status, is_whole, is_excused))
     })
     .await?;
-    floating::is_settled().await?;
-    let nodes: Vec<_> = settled::members(&status).iter().map(|machine| machine.index).collect();
-    data::verify(&nodes);
-    members::verify_replaced(&nodes);
-    dns::verify().await;
-    if plan.projects.contains(&SHOP) {
-        let stays_together =
-            plan.variant.is_together && together::can_fail_over_whole(&status).await;
-        settled::probe_failover(&status, stays_together).await;
+    if is_excused {
+        history().excuse(Check::Converges);
     } else {
-        members::probe_independence(&status).await;
+        history().hold(Check::Converges);
     }
-    Ok(())
+    Ok((status, is_whole))
+}
+
+/// Tries one last fault on a cluster whose status shows no problem.
+async fn end(plan: &Plan, status: &Status) {
+    match plan.ending {
+        Ending::Shortage(fault) => machines::probe_shortage(fault, &settled::members(status)).await,
+        Ending::Lasting(fault) => machines::probe_lasting(fault).await,
+        Ending::PowerLoss if plan.projects.contains(&SHOP) => {
+            let stays_together =
+                plan.variant.is_together && together::can_fail_over_whole(status).await;
+            settled::probe_failover(status, stays_together).await;
+        }
+        Ending::PowerLoss => members::probe_independence(status).await,
+    }
 }

@@ -4,63 +4,113 @@ use std::time::Duration;
 
 use flocker_base::VolumeId;
 use flocker_replicate::backend::memory::MemoryBackend;
+use flocker_replicate::model::short_guid;
 use flocker_replicate::{Backend as _, SnapshotInfo};
+use flocker_simulator::now;
 
 use super::Check;
 use crate::cluster;
-use crate::history::{Effect, History, Loss, Write, history};
-use crate::projects::Service;
+use crate::effects::Effect;
+use crate::history::{Action, History, Loss, Write, history};
+use crate::projects::{Service, servers};
+
+#[cfg(test)]
+mod tests;
 
 /// The age up to which a write may be unreplicated in a healthy cluster: the interval of snapshots, and a margin.
 const REPLICATION_LAG: Duration = Duration::from_secs(8);
-/// The time that a cluster has to catch up after a fault.
+/// The time that a cluster has to catch up after an outage.
 const RECOVERY: Duration = Duration::from_secs(15);
+/// A master may still write for so long after an outage that costs it its lease.
+const LEASE: Duration = Duration::from_secs(4);
+
+/// Why a container may find other data than its service's last write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Explanation {
+    /// A failover has lost no more than it may.
+    Failover,
+    /// The command with this number has given exactly the data that it names.
+    Exact(usize),
+    /// The command with this number has given some state from before it.
+    Earlier(usize),
+    /// One of the two containers ran on a node that was declared gone.
+    GoneNode,
+}
 
 /// Returns the write's number. `own` is the same container's previous write.
 pub(crate) fn record(write: Write, own: Option<usize>) -> usize {
     let mut history = history();
     let next = history.writes.len();
+    let service = write.service;
     // A forced promotion or a replacement begins a new generation, and its user vouches that the old master is gone.
     let is_rival = |other: &&Write| {
         other.volume == write.volume && other.epoch.generation == write.epoch.generation
     };
-    if let Some(other) = history.writes.iter().rfind(is_rival)
-        && other.node != write.node
-        && other.epoch >= write.epoch
-    {
+    if let Some(other) = history.writes.iter().rfind(is_rival).filter(|it| it.node != write.node) {
         let text = format!(
-            "n{} wrote to the volume of {} after n{} had",
+            "n{} wrote to the volume of {service} after n{} had",
             write.node + 1,
-            write.service,
             other.node + 1
         );
-        history.violate(Check::OneWriter, write.service.project, text);
+        let outcome = if other.epoch < write.epoch { Ok(()) } else { Err(text) };
+        history.judge(Check::OneWriter, service.project, outcome);
     }
     if own.is_some() && own != write.previous {
-        let text = format!("the files of {} were replaced while it ran", write.service);
-        history.violate(Check::OneWriter, write.service.project, text);
+        let text = format!("the files of {service} were replaced while it ran");
+        history.violate(Check::OneWriter, service.project, text);
     }
     if own.is_none()
-        && let Some(last) = history.writes.iter().rposition(|other| other.service == write.service)
-        && write.previous != Some(last)
+        && let Some(last) = last_write(&history, &write)
     {
-        let found = write.previous.map_or("no data".to_owned(), |found| {
-            format!("the data of {:.1?}", history.writes[found].at)
-        });
-        history.note(
-            write.service.project,
-            &format!("  n{}: {} finds {found}", write.node + 1, write.service),
-        );
-        history.losses.push(Loss { last, next });
+        if write.previous == Some(last) {
+            history.hold(Check::NoDataLost);
+        } else {
+            let found = describe(&history, write.previous);
+            history
+                .note(service.project, &format!("  n{}: {service} finds {found}", write.node + 1));
+            history.losses.push(Loss { last, next });
+        }
     }
     history.writes.push(write);
     next
 }
 
-/// The start of the unbroken series of faults that reaches up to this time, or else the time itself.
-pub(super) fn disturbed_since(history: &History, mut time: Duration) -> Duration {
+/// The write that a new container must find. What a former master writes after its replacement does not count.
+fn last_write(history: &History, next: &Write) -> Option<usize> {
+    let own = || history.writes.iter().enumerate().filter(|(_, it)| it.service == next.service);
+    let (_, newest) = own().next_back()?;
+    let same_generation = own()
+        .rfind(|(_, it)| it.volume == next.volume && it.epoch.generation == next.epoch.generation);
+    let last = same_generation.filter(|_| newest.volume == next.volume);
+    last.or_else(|| own().next_back()).map(|(number, _)| number)
+}
+
+fn describe(history: &History, write: Option<usize>) -> String {
+    write.map_or("no data".to_owned(), |it| format!("the data of {:.1?}", history.writes[it].at))
+}
+
+/// Records what the snapshot that a command names holds, before that can be pruned.
+pub(crate) fn on_command(number: usize) {
+    let Action { project, effects, .. } = history().actions[number].clone();
+    let Some(id) = &effects.snapshot else { return };
+    for service in servers(project).filter(|own| effects.reaches(Effect::SetBack, *own)) {
+        let volume = history().writes.iter().rfind(|it| it.service == service).map(|it| it.volume);
+        let Some(volume) = volume else { continue };
+        let named = |backend: &MemoryBackend| {
+            let mut all = backend.list(volume).unwrap_or_default();
+            all.retain(|snapshot| id.starts_with(&short_guid(&snapshot.guid)));
+            all
+        };
+        if let Some(content) = read_snapshots(volume, service, named).next() {
+            history().targets.insert((number, service), content);
+        }
+    }
+}
+
+/// The start of the unbroken series of such faults that reaches up to this time, or else the time itself.
+pub(super) fn disturbed_since(history: &History, kind: Effect, mut time: Duration) -> Duration {
     loop {
-        let faults = history.causes(Effect::Fault, "", time.saturating_sub(RECOVERY), time);
+        let faults = history.causes(kind, "", time.saturating_sub(RECOVERY), time);
         match faults.map(|fault| fault.began).min() {
             Some(began) if began < time => time = began,
             _ => return time,
@@ -72,61 +122,124 @@ pub(super) fn disturbed_since(history: &History, mut time: Duration) -> Duration
 pub(crate) fn verify(members: &[usize]) {
     let mut history = history();
     for loss in std::mem::take(&mut history.losses) {
-        if let Err((check, why)) = judge(&history, loss, members) {
-            let Write { service, at, .. } = history.writes[loss.next];
-            history.violate_at(at, check, service.project, format!("{service} {why}"));
+        let Write { service, at, .. } = history.writes[loss.next];
+        match explain(&history, loss) {
+            Ok(explanation) => {
+                match explanation {
+                    Explanation::Failover | Explanation::Exact(_) => {
+                        history.hold(Check::NoDataLost)
+                    }
+                    _ => history.excuse(Check::NoDataLost),
+                }
+                if let Explanation::Exact(command) | Explanation::Earlier(command) = explanation {
+                    history.spent.insert((command, service));
+                }
+                verify_kept(&mut history, loss, explanation, members);
+            }
+            Err(why) => history.violate_at(at, Check::NoDataLost, service.project, why),
         }
     }
     for (project, release) in std::mem::take(&mut history.refused_releases) {
-        if let Some(at) = history.releases.get(&release).copied() {
-            history.violate_at(
-                at,
-                Check::RefusedReleaseNeverRuns,
-                project,
-                format!("release {release} runs"),
-            );
+        let check = Check::RefusedReleaseNeverRuns;
+        match history.releases.get(&release).copied() {
+            Some(at) => history.violate_at(at, check, project, format!("release {release} runs")),
+            None => history.hold(check),
         }
     }
 }
 
-fn judge(history: &History, loss: Loss, members: &[usize]) -> Result<(), (Check, String)> {
+fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
     let last = &history.writes[loss.last];
     let next = &history.writes[loss.next];
-    let project = last.service.project;
-    let has_cause =
-        |effect, since| history.causes(effect, project, since, next.at).next().is_some();
-    let disturbed = disturbed_since(history, last.at);
-    if has_cause(Effect::SetBack, disturbed.saturating_sub(REPLICATION_LAG))
-        || has_cause(Effect::Override, Duration::ZERO)
-    {
-        return Ok(());
-    }
     let kept: Vec<_> = ancestors(history, loss.next).collect();
-    let oldest = ancestors(history, loss.last)
-        .take_while(|write| !kept.contains(write))
-        .last()
-        .unwrap_or(loss.last);
-    let since = history.writes[oldest].at;
-    let may_have_failed_over = !last.service.is_member()
-        && last.epoch != next.epoch
-        && has_cause(Effect::Fault, disturbed);
-    if !may_have_failed_over || since + REPLICATION_LAG < disturbed {
-        return Err((
-            Check::NoDataLost,
-            format!("lost its writes from {since:.1?} to {:.1?}", last.at),
-        ));
+    let lost = ancestors(history, loss.last).take_while(|write| !kept.contains(write));
+    let since = history.writes[lost.last().unwrap_or(loss.last)].at;
+    let outages = || history.causes(Effect::Outage, "", last.at.saturating_sub(LEASE), next.at);
+    let lost_storage = outages().find(|fault| fault.effects.has(Effect::LoseStorage));
+    let has_failed_over = !last.service.is_member()
+        && (last.epoch != next.epoch || lost_storage.is_some())
+        && outages().next().is_some();
+    let request = request_for(history, last, next, has_failed_over);
+    if let Some(exact @ Explanation::Exact(_)) = request {
+        return Ok(exact);
     }
-    let is_removed = !members.contains(&last.node)
-        || [Effect::SetBack, Effect::Override]
-            .iter()
-            .any(|effect| history.has_cause(*effect, project, last.at));
-    if !is_removed && branched_writes(last.volume, last.service).all(|kept| kept != loss.last) {
-        return Err((
-            Check::LostWritesKept,
-            format!("has no branch with its write of {:.1?}", last.at),
-        ));
+    let is_recent = since + REPLICATION_LAG >= disturbed_since(history, Effect::Outage, last.at);
+    let is_gone = history.is_gone(last.node, next.at) || history.is_gone(next.node, next.at);
+    (has_failed_over && is_recent)
+        .then_some(Explanation::Failover)
+        .or(request)
+        .or(is_gone.then_some(Explanation::GoneNode))
+        .ok_or_else(|| {
+            let kind = if last.service.is_member() { "the member " } else { "" };
+            let cause = lost_storage.map(|fault| format!(", after the fault '{}'", fault.name));
+            format!(
+                "{kind}{} lost its writes from {since:.1?} to {:.1?}, and found {}{}",
+                last.service,
+                last.at,
+                describe(history, next.previous),
+                cause.unwrap_or_default()
+            )
+        })
+}
+
+/// The command that has replaced the data between two writes. One with an unknown outcome has done so once or never.
+fn request_for(
+    history: &History,
+    last: &Write,
+    next: &Write,
+    has_failed_over: bool,
+) -> Option<Explanation> {
+    let service = last.service;
+    let unspent = |effect| {
+        // A container that starts after the command has ended writes to the data that it gave.
+        let commands = history.numbered_causes(effect, service.project, last.started, next.at);
+        commands.filter(move |(number, action)| {
+            action.effects.reaches(effect, service) && !history.spent.contains(&(*number, service))
+        })
+    };
+    let target = |number| history.targets.get(&(number, service));
+    let is_earlier = |action: &Action| {
+        next.previous.is_none_or(|found| history.writes[found].at <= action.ended)
+    };
+    let deletion = unspent(Effect::Delete).find(|_| next.previous.is_none());
+    let exact =
+        unspent(Effect::SetBack).find(|(number, _)| target(*number) == Some(&next.previous));
+    let earlier = unspent(Effect::SetBack).find(|(number, action)| {
+        is_earlier(action) && (target(*number).is_none() || has_failed_over)
+    });
+    let exact = deletion.or(exact).map(|(number, _)| Explanation::Exact(number));
+    exact.or(earlier.map(|(number, _)| Explanation::Earlier(number)))
+}
+
+/// What a failover or a command has replaced is in a snapshot or a branch.
+fn verify_kept(history: &mut History, loss: Loss, explanation: Explanation, members: &[usize]) {
+    let last = history.writes[loss.last].clone();
+    let is_deletion = |command: usize| history.actions[command].effects.has(Effect::Delete);
+    if members.is_empty() || matches!(explanation, Explanation::Exact(it) if is_deletion(it)) {
+        return;
     }
-    Ok(())
+    let is_lost_with_disk = history
+        .causes(Effect::LoseStorage, "", last.at, now())
+        .any(|fault| fault.effects.nodes.contains(&last.node));
+    if is_lost_with_disk {
+        return;
+    }
+    if is_stored(history, last.volume, last.service, loss.last) {
+        history.hold(Check::LostWritesKept);
+    } else if !members.contains(&last.node) || may_be_dropped(history, &last) {
+        history.excuse(Check::LostWritesKept);
+    } else {
+        let text = format!("{} has no branch with its write of {:.1?}", last.service, last.at);
+        let at = history.writes[loss.next].at;
+        history.violate_at(at, Check::LostWritesKept, last.service.project, text);
+    }
+}
+
+/// Whether a later command has deleted the volume of this write, or one of its branches.
+pub(super) fn may_be_dropped(history: &History, write: &Write) -> bool {
+    [Effect::DropBranch, Effect::Delete]
+        .into_iter()
+        .any(|effect| history.causes_on(effect, write.service, write.at).next().is_some())
 }
 
 /// A write, and those that it builds on.
@@ -134,25 +247,29 @@ pub(super) fn ancestors(history: &History, write: usize) -> impl Iterator<Item =
     std::iter::successors(Some(write), |write| history.writes[*write].previous)
 }
 
-/// The writes of a service in all snapshots of a volume, on any machine.
-pub(super) fn stored_writes(volume: VolumeId, service: Service) -> impl Iterator<Item = usize> {
-    let line =
-        read_snapshots(volume, service, move |backend| backend.list(volume).unwrap_or_default());
-    line.chain(branched_writes(volume, service))
-}
-
-fn branched_writes(volume: VolumeId, service: Service) -> impl Iterator<Item = usize> {
-    read_snapshots(volume, service, move |backend| {
+/// Whether a snapshot or a branch of a volume, on any machine, has this write or one that builds on it.
+pub(super) fn is_stored(
+    history: &History,
+    volume: VolumeId,
+    service: Service,
+    write: usize,
+) -> bool {
+    let all = |backend: &MemoryBackend| {
         let branches = backend.branches(volume).unwrap_or_default();
-        branches.into_iter().flat_map(|branch| branch.snapshots).collect()
-    })
+        let mut snapshots = backend.list(volume).unwrap_or_default();
+        snapshots.extend(branches.into_iter().flat_map(|branch| branch.snapshots));
+        snapshots
+    };
+    let mut stored = read_snapshots(volume, service, all).flatten();
+    stored.any(|stored| ancestors(history, stored).any(|ancestor| ancestor == write))
 }
 
+/// The content of a service's file in each of these snapshots.
 fn read_snapshots(
     volume: VolumeId,
     service: Service,
     list: impl Fn(&MemoryBackend) -> Vec<SnapshotInfo>,
-) -> impl Iterator<Item = usize> {
+) -> impl Iterator<Item = Option<usize>> {
     let name = service.name;
     let paths = [name.to_owned(), format!("{}/{name}", service.volume().unwrap_or_default())];
     let backends = cluster::machines().into_iter().flat_map(|machine| &machine.storage);
@@ -161,7 +278,7 @@ fn read_snapshots(
             .into_iter()
             .filter_map(move |snapshot| backend.open(volume, snapshot.guid).ok())
     });
-    trees.filter_map(move |tree| {
+    trees.map(move |tree| {
         let mut content = Vec::new();
         paths.iter().find(|path| tree.read(path.as_bytes(), 0, &mut content).is_ok())?;
         String::from_utf8(content).ok()?.parse().ok()

@@ -9,6 +9,7 @@ use flocker_simulator::now;
 
 use super::{Check, settled};
 use crate::cluster::{self, query, within};
+use crate::effects::Effect;
 use crate::faults::are_connected;
 use crate::history::history;
 use crate::machine::Machine;
@@ -39,9 +40,15 @@ pub(crate) fn on_update(node: usize, addresses: &str) {
     let text = format!("n{} points the name to [{addresses}]", node + 1);
     history().note("", &text);
     let is_cut_off = locked(&CONNECTED).get(node).is_some_and(|last| *last + IN_FLIGHT < now());
-    // The first node's operator may have removed all others.
-    if addresses.is_empty() || (is_cut_off && node != cluster::first().index) {
-        history().violate(Check::DnsFollowsHealth, "", text);
+    let has_removed_others = node == cluster::first().index
+        && history().actions.iter().any(|action| {
+            action.effects.has(Effect::DeclareGone) || action.text.contains("node rm")
+        });
+    if is_cut_off && has_removed_others && !addresses.is_empty() {
+        history().excuse(Check::DnsFollowsHealth);
+    } else {
+        let outcome = if addresses.is_empty() || is_cut_off { Err(text) } else { Ok(()) };
+        history().judge(Check::DnsFollowsHealth, "", outcome);
     }
     addresses.clone_into(&mut locked(&RECORDS));
 }
@@ -59,11 +66,10 @@ pub(crate) async fn verify() {
         let is_live =
             |machine: &&Machine| nodes.iter().any(|node| node.name.as_str() == machine.name);
         let live = cluster::machines().into_iter().filter(is_live);
-        let wanted = Vec::from_iter(live.map(|machine| machine.address.to_string())).join(" ");
+        let wanted = Vec::from_iter(live.map(|machine| machine.address().to_string())).join(" ");
         let found = locked(&RECORDS).clone();
         if found == wanted { Ok(()) } else { Err(format!("the records are {found}, not {wanted}")) }
     };
-    if let Err(why) = within(RETURN_LIMIT, are_current).await {
-        history().violate(Check::DnsFollowsHealth, "", why);
-    }
+    let outcome = within(RETURN_LIMIT, are_current).await;
+    history().judge(Check::DnsFollowsHealth, "", outcome);
 }

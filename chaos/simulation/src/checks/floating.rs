@@ -7,10 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flocker::agent::Interfaces;
 use flocker_base::BootTime;
+use flocker_simulator::now;
 
 use super::Check;
 use crate::cluster::{self, machines, query, within};
-use crate::history::{Effect, history};
+use crate::history::history;
 use crate::machine::Machine;
 
 pub(crate) const ADD: &str = "address add 192.0.2.100";
@@ -28,13 +29,20 @@ impl Interfaces for Guard {
     async fn hold(&self, _: IpAddr, _: &str, deadline: BootTime) -> io::Result<()> {
         let had_it = self.0.has_address();
         self.0.state().address_until = deadline;
-        let (holders, mut history) = (holders(), history());
+        let holders = holders();
+        let mut history = history();
         if !had_it {
             history.note("", &format!("{} takes the floating address", self.0.name));
         }
         // Nodes that were declared gone may live on as a cluster of their own.
-        if holders.len() > 1 && !history.has_cause(Effect::Override, "", Duration::ZERO) {
+        let is_member =
+            |machine: &&Machine| machine.has_address() && !history.is_gone(machine.index, now());
+        if machines().into_iter().filter(is_member).count() > 1 {
             history.violate(Check::OneAddressHolder, "", format!("{holders:?} have the address"));
+        } else if !had_it && holders.len() > 1 {
+            history.excuse(Check::OneAddressHolder);
+        } else if !had_it {
+            history.hold(Check::OneAddressHolder);
         }
         Ok(())
     }
@@ -65,7 +73,6 @@ pub(crate) async fn is_settled() -> Result<(), String> {
 /// Some machine soon has the address.
 pub(crate) async fn verify_takeover() {
     let is_held = async || holders().pop().ok_or("the address did not fail over".to_owned());
-    if let Err(why) = within(TAKEOVER_LIMIT, is_held).await {
-        history().violate(Check::FailoverAsPromised, "", why);
-    }
+    let outcome = within(TAKEOVER_LIMIT, is_held).await.map(drop);
+    history().judge(Check::FailoverAsPromised, "", outcome);
 }

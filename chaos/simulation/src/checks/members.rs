@@ -10,8 +10,9 @@ use tokio::time::sleep;
 
 use super::{Check, STOPPING, data, settled};
 use crate::cluster::{self, within};
+use crate::effects::Effect;
 use crate::faults::{POWER_LOSS, PROBE};
-use crate::history::{Effect, history};
+use crate::history::history;
 use crate::machine::Machine;
 use crate::machine::containers::{Container, KILLED};
 use crate::projects::STORE;
@@ -26,18 +27,29 @@ const RESTART_LIMIT: Duration = Duration::from_secs(70);
 /// An agent is about to stop a container.
 pub(crate) fn on_stop(container: &Container) {
     let is_member = |member: &Container| member.service.project == STORE && member.serves();
-    if !is_member(container) || cluster::containers().into_iter().filter(is_member).count() != 2 {
+    if !is_member(container) {
         return;
     }
+    let serving: Vec<Container> = cluster::containers().into_iter().filter(is_member).collect();
     let mut history = history();
+    let since = data::disturbed_since(&history, Effect::Outage, now()).saturating_sub(STOPPING);
+    let is_forced =
+        history.causes_on(Effect::Interrupt, container.service, since).any(|it| !it.is_fault());
+    // A stop that the user has demanded, and one in a store that has no majority to lose, are not this check's business.
+    if is_forced || serving.len() < 2 {
+        return;
+    }
     let is_unnoticed =
         history.actions.iter().any(|action| action.is_fault() && action.began + NOTICE > now());
-    let is_forced = history.has_cause(
-        Effect::Stop,
-        STORE,
-        data::disturbed_since(&history, now()).saturating_sub(STOPPING),
-    ) || history.has_cause(Effect::Override, STORE, Duration::ZERO);
-    if !is_unnoticed && !is_forced {
+    let is_shutdown = history
+        .causes(Effect::Interrupt, "", now().saturating_sub(STOPPING), now())
+        .any(|action| action.is_fault() && action.effects.nodes.contains(&container.node));
+    let has_gone_member = (0..cluster::machines().len()).any(|node| history.is_gone(node, now()));
+    if serving.len() > 2 {
+        history.hold(Check::MajorityKept);
+    } else if is_unnoticed || is_shutdown || has_gone_member {
+        history.excuse(Check::MajorityKept);
+    } else {
         let text = format!("{} was stopped while another member was down", container.service);
         history.violate(Check::MajorityKept, STORE, text);
     }
@@ -46,11 +58,17 @@ pub(crate) fn on_stop(container: &Container) {
 /// The guard has frozen a container, because its lease was ending.
 pub(crate) fn on_fence(container: &Container) {
     let service = container.service;
+    if !service.is_member() {
+        return;
+    }
     let mut history = history();
-    let may_be_replaced = [Effect::SetBack, Effect::Override]
-        .iter()
-        .any(|effect| history.has_cause(*effect, service.project, container.started));
-    if service.is_member() && !may_be_replaced {
+    let may_be_replaced = history.is_gone(container.node, now())
+        || [Effect::SetBack, Effect::Delete]
+            .into_iter()
+            .any(|effect| history.causes_on(effect, service, container.started).next().is_some());
+    if may_be_replaced {
+        history.excuse(Check::LiveMembersRun);
+    } else {
         history.violate(Check::LiveMembersRun, service.project, format!("{service} was fenced"));
     }
 }
@@ -68,9 +86,7 @@ pub(crate) async fn probe_independence(status: &Status) {
         _ = join_all(outages) => return,
         outcome = survive(&survivors) => outcome,
     };
-    if let Err(why) = outcome {
-        history().violate(Check::LiveMembersRun, "", why);
-    }
+    history().judge(Check::LiveMembersRun, "", outcome);
 }
 
 async fn survive(survivors: &[&'static Machine]) -> Result<(), String> {
@@ -109,19 +125,17 @@ pub(crate) fn verify_replaced(nodes: &[usize]) {
     let last: BTreeMap<_, _> =
         writes.map(|(number, write)| ((write.volume, write.epoch.generation), number)).collect();
     for (number, (next_volume, _)) in last.values().zip(last.keys().skip(1)) {
-        let write = &history.writes[*number];
+        let write = history.writes[*number].clone();
         let service = write.service;
-        let may_be_dropped = history.has_cause(Effect::Override, service.project, Duration::ZERO)
-            || history
-                .causes(Effect::SetBack, service.project, write.at, now())
-                .any(|action| action.name != "promote" && !action.name.starts_with("replace"));
         let was_continued = history.writes.iter().any(|later| later.previous == Some(*number));
-        if write.volume == *next_volume
-            && nodes.contains(&write.node)
-            && !may_be_dropped
-            && !was_continued
-            && data::stored_writes(write.volume, service).all(|stored| stored != *number)
-        {
+        if write.volume != *next_volume || was_continued {
+            continue;
+        }
+        if data::is_stored(&history, write.volume, service, *number) {
+            history.hold(Check::LostWritesKept);
+        } else if !nodes.contains(&write.node) || data::may_be_dropped(&history, &write) {
+            history.excuse(Check::LostWritesKept);
+        } else {
             let text =
                 format!("the replaced {service} has no branch with its write of {:.1?}", write.at);
             history.violate(Check::LostWritesKept, service.project, text);

@@ -1,14 +1,13 @@
 //! A read replica that takes whatever its primary has, as Redis does, even if that is older.
 
 use std::fs;
-use std::time::Duration;
 
 use flocker_simulator::now;
 
 use super::{Check, data};
-use crate::history::{Effect, history};
+use crate::effects::Effect;
+use crate::history::history;
 use crate::machine::containers::Container;
-use crate::operations::catalog::FROM_REPLICA;
 use crate::projects::{PAIR, PRIMARY, REPLICA};
 use crate::{cluster, faults};
 
@@ -27,7 +26,7 @@ pub(crate) fn replicate() {
         })
     };
     let (Some(primary), Some(replica)) = (current(PRIMARY), current(REPLICA)) else { return };
-    let can_write = !cluster::machines()[replica.node].state().is_disk_full;
+    let can_write = cluster::machines()[replica.node].state().shortage.is_none();
     let Some(new) = position(primary)
         .filter(|_| can_write && faults::are_connected(primary.node, replica.node))
     else {
@@ -41,23 +40,31 @@ pub(crate) fn replicate() {
 
 fn verify(replica: &Container, old: usize, new: usize) {
     let mut history = history();
-    if data::ancestors(&history, new).any(|write| write == old)
-        || history.has_cause(Effect::Override, PAIR, Duration::ZERO)
-    {
+    let discarded = history.writes[old].clone();
+    if data::ancestors(&history, new).any(|write| write == old) {
+        // Only the first write of each primary can be one that discards another.
+        if history.writes[new].started != discarded.started {
+            history.hold(Check::ReplicaDataKept);
+        }
         return;
     }
-    let at = history.writes[old].at;
-    let is_asked_for =
-        history.causes(Effect::SetBack, PAIR, at, now()).any(|action| action.name != FROM_REPLICA);
-    let is_kept = [replica.launch.volume, history.writes[old].volume].into_iter().any(|volume| {
-        data::stored_writes(volume, PRIMARY)
-            .any(|stored| data::ancestors(&history, stored).any(|write| write == old))
+    let is_asked_for = [Effect::SetBack, Effect::Delete].into_iter().any(|effect| {
+        let mut commands = history.causes_on(effect, PRIMARY, discarded.started);
+        commands.any(|action| !action.text.contains("--from-replica"))
     });
-    let may_be_dropped =
-        history.causes(Effect::SetBack, PAIR, at, now()).any(|action| action.name == "branch drop");
-    let text = format!("the replica discards the primary's write of {at:.1?}");
-    if is_asked_for && (is_kept || may_be_dropped) {
+    let is_kept = [replica.launch.volume, discarded.volume]
+        .into_iter()
+        .any(|volume| data::is_stored(&history, volume, PRIMARY, old));
+    let may_be_dropped = data::may_be_dropped(&history, &discarded)
+        || history.causes_on(Effect::DropBranch, REPLICA, discarded.at).next().is_some();
+    let is_gone =
+        [discarded.node, replica.node].into_iter().any(|node| history.is_gone(node, now()));
+    let text = format!("the replica discards the primary's write of {:.1?}", discarded.at);
+    if is_asked_for && is_kept {
         history.note(PAIR, &format!("  {text}, on request"));
+        history.hold(Check::ReplicaDataKept);
+    } else if is_gone || (is_asked_for && may_be_dropped) {
+        history.excuse(Check::ReplicaDataKept);
     } else {
         history.violate(Check::ReplicaDataKept, PAIR, text);
     }

@@ -7,8 +7,10 @@ use tokio::time::sleep;
 
 use super::{Check, STOPPING, data, restored};
 use crate::cluster::{self, TICK};
-use crate::history::{Action, Effect, Outcome, history};
+use crate::effects::Effect;
+use crate::history::{Action, Outcome, history};
 use crate::machine::containers::Container;
+use crate::operations::SET_UP;
 use crate::projects::Service;
 
 /// How long the effects of a command may go on after it has returned.
@@ -40,13 +42,22 @@ pub(crate) struct Watch {
     promise: Option<Promise>,
     /// Until it has been seen to hold.
     pending: Option<Promise>,
+    /// The nodes whose containers contradicted it when it was last looked at.
+    dissenters: Vec<usize>,
     before: Vec<Container>,
 }
 
 impl Watch {
     pub(crate) fn new(number: usize, promise: Option<Promise>) -> Self {
         let action = history().actions[number].clone();
-        Self { number, action, promise, pending: promise, before: cluster::containers() }
+        Self {
+            number,
+            action,
+            promise,
+            pending: promise,
+            dissenters: Vec::new(),
+            before: cluster::containers(),
+        }
     }
 
     pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
@@ -69,32 +80,40 @@ impl Watch {
                 && !own.is_stopping
                 && !own.is_replaced()
         });
-        let each = |service: Service, test: &dyn Fn(&Container) -> bool| {
-            let mut own = all.iter().filter(|own| own.service == service).peekable();
-            (has_ended || own.peek().is_some()) && own.all(test)
-        };
-        self.pending.take_if(|promise| match *promise {
-            Promise::Released(release) => {
-                has_ended && all.iter().all(|own| own.is_job() || own.release == release)
-            }
-            Promise::Stopped(service) => all.iter().all(|own| own.service != service),
+        let Some(promise) = self.pending else { return };
+        let began = self.action.began;
+        let contradicts = |own: &&Container| match promise {
+            Promise::Released(release) => !own.is_job() && own.release != release,
+            Promise::Stopped(service) => own.service == service,
             Promise::Restarted(service)
             | Promise::Restored(service)
-            | Promise::ProjectRestored(service) => {
-                each(service, &|own| own.started >= self.action.began)
-            }
-            Promise::On(service, node) => each(service, &|own| own.node == node),
-            Promise::Drained(node) => {
-                all.iter().all(|own| own.node != node || !own.serves())
-                    && !cluster::machines()[node].has_address()
-            }
+            | Promise::ProjectRestored(service) => own.service == service && own.started < began,
+            Promise::On(service, node) => own.service == service && own.node != node,
+            Promise::Drained(node) => own.node == node && own.serves(),
             Promise::Imported(service) => {
-                each(service, &|own| own.data().join("imported").exists())
+                own.service == service && !own.data().join("imported").exists()
             }
+            Promise::Ran => false,
+        };
+        self.dissenters = all.iter().filter(contradicts).map(|own| own.node).collect();
+        let is_shown = match promise {
+            Promise::Released(_) => has_ended,
+            Promise::Stopped(_) => true,
+            Promise::Restarted(service)
+            | Promise::Restored(service)
+            | Promise::ProjectRestored(service)
+            | Promise::On(service, _)
+            | Promise::Imported(service) => {
+                has_ended || all.iter().any(|own| own.service == service)
+            }
+            Promise::Drained(node) => !cluster::machines()[node].has_address(),
             Promise::Ran => {
-                all.iter().any(|own| own.service.name == "task" && own.started >= self.action.began)
+                all.iter().any(|own| own.service.name == "task" && own.started >= began)
             }
-        });
+        };
+        if is_shown && self.dissenters.is_empty() {
+            self.pending = None;
+        }
     }
 
     /// The command has succeeded, with this output.
@@ -110,10 +129,13 @@ impl Watch {
             self.look(true);
             sleep(TICK).await;
         }
-        let Some(promise) = self.pending else { return };
+        let Some(promise) = self.promise else { return };
         let Action { project, began, text, .. } = self.action;
         let mut history = history();
-        // A node that is cut off keeps its members and stateless services, and what an overridden one does is unknown.
+        if self.pending.is_none() {
+            return history.hold(Check::SuccessHappened);
+        }
+        // A node that is cut off keeps its members and stateless services.
         let outlasts_lease = match promise {
             Promise::Stopped(service) | Promise::Restarted(service) => {
                 service.volume().is_none() || service.is_member()
@@ -121,11 +143,17 @@ impl Watch {
             Promise::Released(_) | Promise::Drained(_) => true,
             _ => false,
         };
-        let is_disturbed = data::disturbed_since(&history, ended) < ended;
-        if (outlasts_lease && is_disturbed)
-            || history.has_cause(Effect::Override, project, Duration::ZERO)
-        {
-            return;
+        let since = data::disturbed_since(&history, Effect::Outage, ended);
+        if let Promise::Drained(node) = promise {
+            self.dissenters.push(node);
+        }
+        let is_out_of_reach = |node: &usize| {
+            let mut faults = history.causes(Effect::Fault, "", since.min(began), now());
+            history.is_gone(*node, now())
+                || (outlasts_lease && faults.any(|fault| fault.effects.nodes.contains(node)))
+        };
+        if !self.dissenters.is_empty() && self.dissenters.iter().all(is_out_of_reach) {
+            return history.excuse(Check::SuccessHappened);
         }
         let has_rival = history.causes(Effect::Redefine, project, began, now()).count() > 1;
         let check = if has_rival && matches!(promise, Promise::Released(_)) {
@@ -169,25 +197,26 @@ impl Watch {
         let remains =
             |old: &&Container| after.iter().any(|new| new.group == old.group && new.serves());
         let mut history = history();
-        for old in self.before.iter().filter(|old| old.serves() && !remains(old)) {
-            let explains = |other: &Action| {
-                let since = if other.outcome == Outcome::Done {
-                    self.action.began.saturating_sub(AFTERMATH)
-                } else {
-                    Duration::ZERO
-                };
+        let stopped: Vec<&Container> =
+            self.before.iter().filter(|old| old.serves() && !remains(old)).collect();
+        let is_explained = |old: &&&Container| {
+            history.actions.iter().any(|other| {
                 other.outcome != Outcome::Refused
-                    && other.name != "upkeep"
+                    && other.name != SET_UP
                     && other.concerns(old.service.project)
-                    && other.overlaps(since, now())
-            };
-            if !history.actions.iter().any(explains) {
+                    && history.effective_until(other).saturating_add(AFTERMATH) >= self.action.began
+            })
+        };
+        match stopped.iter().find(|old| !is_explained(old)) {
+            Some(old) => {
                 let text = format!(
                     "#{} '{}' was refused, but stopped {}",
                     self.number, self.action.text, old.service
                 );
                 history.violate(Check::RefusalChangedNothing, old.service.project, text);
             }
+            None if stopped.is_empty() => history.hold(Check::RefusalChangedNothing),
+            None => history.excuse(Check::RefusalChangedNothing),
         }
     }
 }

@@ -4,38 +4,61 @@ use std::time::Duration;
 
 use flocker_simulator::now;
 
-use super::{Check, data};
-use crate::history::{Effect, History, Write, history};
-use crate::projects::servers;
+use super::Check;
+use crate::effects::Effect;
+use crate::history::{History, Loss, Write, history};
+use crate::projects::{Service, servers};
 
 /// The words with which a restore tells its user that it has no single instant.
-const DISCLAIMERS: [&str; 4] =
-    ["not from one instant", "not one instant", "keeps its data", "created empty"];
+const NO_INSTANT: [&str; 2] = ["not from one instant", "not one instant"];
+/// The words with which it tells that one volume does not return.
+const NOT_RESTORED: [&str; 2] = ["keeps its data", "created empty"];
 
 /// Judges what the services have found since this command, which has succeeded.
 pub(super) fn verify(number: usize, output: &str) {
     let mut history = history();
     let action = history.actions[number].clone();
     let project = action.project;
-    if DISCLAIMERS.iter().any(|words| output.contains(words))
-        || history.causes(Effect::SetBack, project, action.began, now()).count() > 1
-        || data::disturbed_since(&history, now()) < now()
-    {
-        return;
-    }
-    let first_write = |service| {
-        let mut setbacks = history.losses.iter().map(|loss| &history.writes[loss.next]);
-        setbacks.find(|write| write.at >= action.began && write.service == service)
+    let first_loss = |service: Service| {
+        history.losses.iter().find(|loss| {
+            let next = &history.writes[loss.next];
+            next.at >= action.began && next.service == service
+        })
     };
-    let found: Vec<&Write> = servers(project).filter_map(first_write).collect();
-    if found.is_empty() {
+    let is_disclaimed = |service: &Service| {
+        let names = |line: &&str| {
+            line.split(|letter: char| !letter.is_alphanumeric())
+                .any(|it| Some(it) == service.volume())
+        };
+        output.lines().filter(names).any(|line| NOT_RESTORED.iter().any(|it| line.contains(it)))
+    };
+    let losses: Vec<&Loss> =
+        servers(project).filter(|service| !is_disclaimed(service)).filter_map(first_loss).collect();
+    if losses.is_empty() {
         return;
     }
+    // A failover, or another command, may have given a volume other data before its service started.
+    let is_own = |loss: &&Loss| {
+        let (last, next) = (&history.writes[loss.last], &history.writes[loss.next]);
+        let may_have_failed_over = last.epoch != next.epoch
+            && history.causes(Effect::Outage, "", last.at, next.at).next().is_some();
+        !may_have_failed_over
+            && history.causes_on(Effect::SetBack, next.service, action.began).count() == 1
+    };
+    let all: Vec<&Write> = losses.iter().map(|loss| &history.writes[loss.next]).collect();
+    let own: Vec<&Write> =
+        losses.into_iter().filter(is_own).map(|loss| &history.writes[loss.next]).collect();
     let is_alone = history.causes(Effect::Redefine, project, action.began, now()).count() == 1;
-    let deployed =
-        found.iter().filter(|_| is_alone).map(|write| history.deployments[&write.release]).max();
-    if has_existed(&history, &found, deployed.unwrap_or_default()) {
-        history.note(project, &format!("#{number} has restored a state that once existed"));
+    let deployed = |found: &[&Write]| {
+        found.iter().map(|write| history.deployments[&write.release]).max().unwrap_or_default()
+    };
+    let earliest = if is_alone { deployed(&own) } else { Duration::ZERO };
+    if has_existed(&history, &all, deployed(&all)) {
+        history.hold(Check::RestoredStateExisted);
+    } else if has_existed(&history, &own, earliest)
+        || NO_INSTANT.iter().any(|it| output.contains(it))
+    {
+        history.excuse(Check::RestoredStateExisted);
     } else {
         let text = format!("#{number} '{}' gave a state that never existed", action.text);
         history.violate(Check::RestoredStateExisted, project, text);

@@ -8,29 +8,19 @@ use flocker::api::{
 };
 use flocker_replicate::Backend as _;
 
-use super::{Check, together};
+use super::{Check, expected, together};
 use crate::cluster::{self, within};
+use crate::effects::Effect;
 use crate::faults::{POWER_LOSS, PROBE};
-use crate::history::{Effect, history};
+use crate::history::{Outcome, history};
 use crate::machine::Machine;
 use crate::machine::containers::Container;
+use crate::projects::{self, Service};
 use crate::random::pick;
 
 const FAILOVER_LIMIT: Duration = Duration::from_secs(90);
 /// Members are updated one at a time, and all serve in between.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(40);
-/// These stay in status after their cause has ended, and do not concern failover.
-const PAST: [ProblemKind; 9] = [
-    ProblemKind::LogDirectory,
-    ProblemKind::ReleaseSuperseded,
-    ProblemKind::BackupInconsistent,
-    ProblemKind::UnreplicatedWrites,
-    ProblemKind::ServiceCrashing,
-    ProblemKind::JobFailing,
-    ProblemKind::BackupFailing,
-    ProblemKind::BackupCheck,
-    ProblemKind::BackupKey,
-];
 
 pub(crate) async fn status(machine: &Machine) -> Result<Status, String> {
     machine
@@ -50,10 +40,6 @@ pub(crate) fn members(status: &Status) -> Vec<&'static Machine> {
             .any(|node| node.name.as_str() == machine.name && node.liveness != Liveness::Removed)
     });
     all
-}
-
-fn service_id(container: &Container) -> flocker_base::ServiceId {
-    container.launch.one_of.map_or(container.launch.service, |instance| instance.service)
 }
 
 /// No route stays closed, and `/admin` is restricted in every release that has it.
@@ -110,7 +96,7 @@ fn is_true(status: &Status) -> Result<(), String> {
     }
     let mut containers = cluster::containers();
     for service in &status.services {
-        let own: Vec<_> = containers.extract_if(.., |own| service_id(own) == service.id).collect();
+        let own: Vec<_> = containers.extract_if(.., |own| own.service_id() == service.id).collect();
         let is_there = |own: &Container| {
             service.volume.is_none()
                 || service
@@ -127,8 +113,17 @@ fn is_true(status: &Status) -> Result<(), String> {
             | ServiceState::Completed
             | ServiceState::Failed
             | ServiceState::Waiting => own.is_empty(),
+            ServiceState::Unknown => {
+                let mut volumes =
+                    status.volumes.iter().filter(|it| service.volume.as_ref() == Some(&it.name));
+                own.is_empty() && volumes.any(expected::has_lost_master)
+            }
             _ => false,
         };
+        let is_broken =
+            projects::project_of(service.name.as_str()).is_some_and(expected::may_be_broken);
+        let is_right =
+            is_right || (is_broken && own.iter().all(|own| !own.is_ready || own.serves()));
         if !is_right {
             let nodes: Vec<_> = own.iter().map(|own| own.node + 1).collect();
             return Err(format!(
@@ -143,17 +138,15 @@ fn is_true(status: &Status) -> Result<(), String> {
     }
 }
 
-/// What status shows on the first node, without reports of the past.
+/// What status shows on the first node.
 pub(crate) async fn problems() -> Result<Vec<Problem>, String> {
-    let mut report =
-        cluster::first().client().status_report().await.map_err(|error| error.to_string())?;
-    report.problems.retain(|problem| !PAST.contains(&problem.kind));
-    Ok(report.problems)
+    let report = cluster::first().client().status_report().await;
+    report.map(|report| report.problems).map_err(|error| error.to_string())
 }
 
 /// Fails with a volume that is writable on another node than its master.
 pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
-    for volume in &status.volumes {
+    for volume in status.volumes.iter().filter(|volume| !expected::has_lost_master(volume)) {
         let is_writable = |machine: &&Machine| {
             machine.storage.iter().any(|backend| matches!(backend.live(volume.id), Ok(Some(_))))
         };
@@ -174,26 +167,48 @@ pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
     Ok(())
 }
 
-/// Releases may differ only if an operator has rolled one service back, or if status names a failed or stalled update.
+/// Whether an operator may have rolled this service back alone, and nobody has deployed since.
+fn is_rolled_back(service: Service) -> bool {
+    let history = history();
+    let commands = || history.causes_on(Effect::Redefine, service, Duration::ZERO);
+    let is_deployment = |text: &str| text.contains(" deploy ");
+    let deployed = commands().filter(|it| it.outcome == Outcome::Done && is_deployment(&it.text));
+    let since = deployed.map(|action| action.began).max().unwrap_or_default();
+    commands().any(|it| it.name.starts_with("rollback") && history.effective_until(it) >= since)
+}
+
+/// A service may differ only if an operator has rolled it back, or if status names its failed or stalled update.
 pub(crate) async fn one_release(project: &'static str) {
     let is_whole = async || {
-        let serving = cluster::containers()
-            .into_iter()
-            .filter(|own| own.service.project == project && own.serves());
-        let releases: BTreeSet<_> = serving.map(|own| own.release).collect();
-        let is_asked_for = history()
-            .causes(Effect::Redefine, project, Duration::ZERO, Duration::MAX)
-            .any(|action| action.name.starts_with("rollback"));
-        let explains = |problem: &Problem| {
-            matches!(problem.kind, ProblemKind::UpdateFailed | ProblemKind::UpdateStalled)
+        let problems = problems().await?;
+        let has_failed = |service: Service| {
+            let failures = problems.iter().filter(|problem| {
+                matches!(problem.kind, ProblemKind::UpdateFailed | ProblemKind::UpdateStalled)
+            });
+            let mut names =
+                failures.flat_map(|it| &it.subjects).filter_map(|it| it.service.as_ref());
+            // The members of a database are updated in turn, and the first failure ends that.
+            names.any(|name| match projects::local_name(name.as_str()) {
+                Some(name) if !service.is_member() => {
+                    name == service.name || service.dependency().is_some_and(|it| it.name == name)
+                }
+                _ => projects::project_of(name.as_str()) == Some(project),
+            })
         };
-        if releases.len() <= 1 || is_asked_for || problems().await?.iter().any(explains) {
-            return Ok(());
+        let mut serving = cluster::containers();
+        serving.retain(|own| own.service.project == project && own.serves());
+        let releases = |all: &[Container]| BTreeSet::from_iter(all.iter().map(|own| own.release));
+        let is_uniform = releases(&serving).len() <= 1;
+        serving.retain(|own| !is_rolled_back(own.service) && !has_failed(own.service));
+        match releases(&serving) {
+            releases if releases.len() <= 1 => Ok(is_uniform),
+            releases => Err(format!("{project} runs the releases {releases:?}")),
         }
-        Err(format!("{project} runs the releases {releases:?}"))
     };
-    if let Err(why) = within(ROLLOUT_LIMIT, is_whole).await {
-        history().violate(Check::OneRelease, project, why);
+    match within(ROLLOUT_LIMIT, is_whole).await {
+        Ok(true) => history().hold(Check::OneRelease),
+        Ok(false) => history().excuse(Check::OneRelease),
+        Err(why) => history().violate(Check::OneRelease, project, why),
     }
 }
 
@@ -207,7 +222,7 @@ pub(crate) async fn probe_failover(status: &Status, stays_together: bool) {
     let have_returned = async || {
         let containers = cluster::containers();
         let down = promised.iter().find(|service| {
-            !containers.iter().any(|own| service_id(own) == service.id && own.serves())
+            !containers.iter().any(|own| own.service_id() == service.id && own.serves())
         });
         down.map_or(Ok(()), |service| Err(format!("{} did not fail over", service.name)))
     };
@@ -225,9 +240,8 @@ pub(crate) async fn probe_failover(status: &Status, stays_together: bool) {
         }
         returned
     };
-    if let Err(why) = POWER_LOSS.named(PROBE).during(victim, outage).await {
-        history().violate(Check::FailoverAsPromised, "", why);
-    }
+    let outcome = POWER_LOSS.named(PROBE).during(victim, outage).await;
+    history().judge(Check::FailoverAsPromised, "", outcome);
 }
 
 /// Pauses the other agents for as long as the first takes to give its status.
@@ -253,11 +267,13 @@ pub(crate) async fn probe_late_reports() -> Result<(), String> {
     pause_others(true);
     let during = outages().await;
     pause_others(false);
-    if let Some(problem) = during?.iter().flatten().next()
-        && is_healthy(before)
-        && is_healthy(outages().await?)
-    {
-        history().violate(Check::NoFalseOutage, "", problem.entry.text.clone());
+    let is_judged = is_healthy(before) && is_healthy(outages().await?);
+    match during?.filter(|_| is_judged).as_deref() {
+        Some([]) => history().hold(Check::NoFalseOutage),
+        Some([problem, ..]) => {
+            history().violate(Check::NoFalseOutage, "", problem.entry.text.clone())
+        }
+        None => history().excuse(Check::NoFalseOutage),
     }
     Ok(())
 }

@@ -21,13 +21,9 @@ pub(super) fn nodes() -> BTreeSet<usize> {
 
 pub(crate) fn verify_first_placement(is_together: bool) {
     let nodes = nodes();
-    if is_together != (nodes.len() == 1) {
-        history().violate(
-            Check::ProjectTogether,
-            SHOP,
-            format!("the shop starts on {} node(s)", nodes.len()),
-        );
-    }
+    let text = format!("the shop starts on {} node(s)", nodes.len());
+    let outcome = if is_together == (nodes.len() == 1) { Ok(()) } else { Err(text) };
+    history().judge(Check::ProjectTogether, SHOP, outcome);
 }
 
 /// The shop comes to serve on no more than so many nodes.
@@ -40,9 +36,8 @@ pub(super) async fn verify(most: usize) {
             Err(format!("the shop is on {count} nodes, not {most}"))
         }
     };
-    if let Err(why) = within(FOLLOW_LIMIT, is_together).await {
-        history().violate(Check::ProjectTogether, SHOP, why);
-    }
+    let outcome = within(FOLLOW_LIMIT, is_together).await;
+    history().judge(Check::ProjectTogether, SHOP, outcome);
 }
 
 /// Verifies that the web server has followed the volumes. Returns whether these have the same master and replicas.

@@ -15,10 +15,14 @@ use tokio::sync::{broadcast, mpsc, watch};
 
 use crate::checks;
 use crate::history::{Write, history};
+use crate::life::application;
 use crate::projects::Service;
 use crate::random::{millis, seconds, try_pick};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
+/// The value of `BROKEN` with which a server runs, and fails its health check.
+pub(crate) const UNHEALTHY: &str = "unhealthy";
+const HEALTH_CHECK_RETRIES: Duration = Duration::from_secs(2);
 const FROZEN_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) const KILLED: Ended = Ended::Code(137);
 
@@ -44,11 +48,18 @@ pub(crate) struct Container {
     pub(super) is_held_for_lease: bool,
     pub(super) to_resume: Option<Stop>,
     pub(super) client: Option<mpsc::Sender<Output>>,
+    /// What a server that saves only on exit has acknowledged since its start.
+    pub(crate) unsaved: Option<u32>,
     next_write: Duration,
     last_write: Option<usize>,
 }
 
 impl Container {
+    /// The id that status gives its service.
+    pub(crate) fn service_id(&self) -> ServiceId {
+        self.launch.one_of.map_or(self.launch.service, |instance| instance.service)
+    }
+
     pub(crate) fn is_job(&self) -> bool {
         self.launch.command[0] == "job"
     }
@@ -70,14 +81,25 @@ impl Container {
             .any(|write| write.volume == volume && write.epoch.generation > epoch.generation)
     }
 
+    pub(super) fn is_unhealthy(&self) -> bool {
+        self.launch.environment["BROKEN"] == UNHEALTHY
+            && now() >= self.started + HEALTH_CHECK_RETRIES
+    }
+
     /// The directory that it has at `/data`.
     pub(crate) fn data(&self) -> PathBuf {
-        let mut mounts =
-            self.launch.container.iter().flat_map(|container| &container.spec.options.mounts);
-        let part = mounts.find(|mount| mount.target == "/data").and_then(|mount| mount.part());
-        self.launch
-            .folder
-            .join(part.and_then(|part| part.member.as_ref()).map_or("", |member| member.as_str()))
+        self.mounts().remove("/data").unwrap_or_else(|| self.launch.folder.clone())
+    }
+
+    /// The directories of its volumes, by their paths in the container.
+    pub(crate) fn mounts(&self) -> BTreeMap<&str, PathBuf> {
+        let Some(container) = &self.launch.container else { return BTreeMap::new() };
+        let parts = container.spec.options.mounts.iter().filter_map(|mount| {
+            let member = mount.part()?.member.as_ref().map_or("", |member| member.as_str());
+            Some((mount.target.as_str(), self.launch.folder.join(member)))
+        });
+        let whole = Some(container.volume_path.as_str()).filter(|path| !path.is_empty());
+        whole.map(|path| (path, self.launch.folder.clone())).into_iter().chain(parts).collect()
     }
 
     pub(super) fn instance(&self) -> Instance {
@@ -92,7 +114,7 @@ impl Container {
             frozen: self.is_fenced || self.is_frozen || self.is_held_for_lease,
             one_of: self.launch.one_of,
             wanted_as: self.launch.wanted_as.clone(),
-            unhealthy: false,
+            unhealthy: self.is_unhealthy(),
             may_take: Duration::ZERO,
             to_resume: self.to_resume,
         }
@@ -117,6 +139,7 @@ impl Container {
             node: self.node,
             volume,
             epoch,
+            started: self.started,
             at: now(),
         };
         let number = checks::data::record(write, self.last_write);
@@ -175,12 +198,16 @@ impl Containers {
             is_held_for_lease: false,
             to_resume: None,
             client: None,
+            unsaved: None,
             next_write: now(),
             last_write: None,
         };
+        let is_broken = container.launch.environment["BROKEN"] == "true";
         if container.is_job() {
-            container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(0)));
-        } else if container.launch.environment["BROKEN"] == "true" {
+            container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(is_broken.into())));
+        } else if container.launch.environment["BROKEN"] == UNHEALTHY {
+            container.ready_at = Duration::MAX;
+        } else if is_broken {
             container.ready_at = Duration::MAX;
             container.exit = Some((now() + millis(100..900), Ended::Code(1)));
         }
@@ -297,6 +324,9 @@ impl Containers {
             let can_write = !is_disk_full && !container.is_docker_stopped;
             if is_due && can_write && container.launch.command[0] == "write" {
                 container.write();
+            }
+            if let Some((_, how)) = exit.filter(|_| can_write) {
+                application::on_exit(container, how);
             }
             ended.extend(exit.map(|(_, how)| (*id, how)));
         }

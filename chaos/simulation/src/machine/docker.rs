@@ -124,10 +124,10 @@ fn answer(state: &mut State, head: &Parts, body: &[u8]) -> Option<Vec<u8>> {
         ("GET", ["images", "json"]) => images.list(),
         ("GET", ["images", name @ .., "json"]) => images.describe(&images.find(&name.join("/"))?),
         ("GET", ["images", name @ .., "get"]) => return images.save(&name.join("/")),
-        ("POST", ["images", "load"]) if !state.is_disk_full => {
+        ("POST", ["images", "load"]) if state.shortage.is_none() => {
             images.load(body).map(|()| json!({}))?
         }
-        ("POST", ["images", "create"]) if !state.is_disk_full && !state.is_registry_down => {
+        ("POST", ["images", "create"]) if state.shortage.is_none() && !state.is_registry_down => {
             images.pull(&query["fromImage"]).map(|()| json!({}))?
         }
         ("POST", ["images", name @ .., "tag"]) => {

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flocker::engine::exec::Output;
 use flocker::engine::{
-    Attached, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery,
-    Order, ProcessGroup, Session, Stats, Stop,
+    Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate,
+    LogQuery, Order, ProcessGroup, Session, Stats, Stop,
 };
 use flocker::guard::table::Event;
 use flocker_base::ServiceId;
@@ -91,6 +91,9 @@ impl SimulatedEngine {
                 .find(&image)
                 .map(drop)
                 .ok_or(format!("no such image: {image}"));
+        }
+        if launch.one_of.is_none() && !launch.folder.exists() {
+            outcome = Err("the source of a bind mount does not exist".to_owned());
         }
         let mut containers = self.machine.containers();
         if containers.starting.remove(&service) != Some(group) {
@@ -226,6 +229,17 @@ impl Engine for SimulatedEngine {
 
     fn has_been_ready(&self, service: ServiceId) -> bool {
         self.with(service, |container| container.has_been_ready).unwrap_or(false)
+    }
+
+    fn check(&self, service: ServiceId) -> CheckState {
+        match self.with(service, |container| container.is_unhealthy()) {
+            Ok(true) => CheckState::Failing("its health check failed".to_owned()),
+            _ => CheckState::Passing,
+        }
+    }
+
+    async fn listens(&self, service: ServiceId) -> Option<bool> {
+        self.with(service, |container| container.is_unhealthy()).ok()?.then_some(true)
     }
 
     async fn run(&self, service: ServiceId, _: &[String], _: Duration) -> Result<(), EngineError> {

@@ -9,7 +9,6 @@ use serde_json::Value;
 use super::Command;
 use crate::checks::promises::Promise;
 use crate::cluster::{self, query};
-use crate::history::Effect::{self, Override, Redefine, SetBack, Stop};
 use crate::machine::Machine;
 use crate::projects::{COPY, PAIR, PRIMARY, Release, SHOP, Service, servers};
 use crate::random::{chance, pick, try_pick, within};
@@ -25,12 +24,11 @@ pub(crate) struct Operation {
     pub(super) template: &'static str,
     /// The operations and faults that give it something to do.
     pub(crate) prerequisites: &'static [&'static str],
-    effects: &'static [Effect],
     promise: fn(&Target) -> Option<Promise>,
 }
 
 const fn operation(name: &'static str, template: &'static str) -> Operation {
-    Operation { name, template, prerequisites: &[], effects: &[], promise: |_| None }
+    Operation { name, template, prerequisites: &[], promise: |_| None }
 }
 
 /// These stop, start or move containers.
@@ -43,52 +41,52 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("grow", "deploy --wait").after(&["deploy and wait"]),
     operation("project clone", "deploy --clone-from shop"),
     operation("isolated clone", "deploy --clone-from shop --isolate"),
-    operation("down", "-p down").after(&["deploy"]).may(&[Stop, Redefine]).promises(|it| Some(Promise::Stopped(it.service))),
-    operation("down with volumes", "-p down --volumes --yes").after(&["deploy"]).may(&[Stop, Redefine, SetBack]),
-    operation("stop", "-p stop").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("down", "-p down").after(&["deploy"]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("down with volumes", "-p down --volumes --yes").after(&["deploy"]),
+    operation("stop", "-p stop").promises(|it| Some(Promise::Stopped(it.service))),
     operation("start", "-p start").after(&["stop"]),
     operation("restart", "-p restart").promises(|it| Some(Promise::Restarted(it.service))),
     operation("run", "-p run --rm -T --no-deps WRITER job task").promises(|_| Some(Promise::Ran)),
     operation("compose run", "-p compose -f FILE run --rm -T --no-deps WRITER job task").promises(|_| Some(Promise::Ran)),
-    operation("compose stop", "-p compose stop -t 5").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("compose stop", "-p compose stop -t 5").promises(|it| Some(Promise::Stopped(it.service))),
     operation("compose start", "-p compose start").after(&["compose stop"]),
     operation("compose restart", "-p compose restart"),
-    operation("compose down", "-p compose down WEB").after(&["deploy"]).may(&[Stop, Redefine]),
-    operation("service stop", "-p service stop SERVICE").may(&[Stop]).promises(|it| Some(Promise::Stopped(it.service))),
+    operation("compose down", "-p compose down WEB").after(&["deploy"]),
+    operation("service stop", "-p service stop SERVICE").promises(|it| Some(Promise::Stopped(it.service))),
     operation("service start", "-p service start SERVICE").after(&["service stop"]),
     operation("service restart", "-p service restart SERVICE").promises(|it| Some(Promise::Restarted(it.service))),
-    operation("service rm", "-p service rm SERVICE --yes").after(&["deploy"]).may(&[Stop, Redefine]),
+    operation("service rm", "-p service rm SERVICE --yes").after(&["deploy"]),
     operation("scale", "-p service scale WEB COUNT"),
-    operation("rollback", "-p rollback SERVICE --yes").after(&["deploy"]).may(&[Redefine]),
-    operation("rollback with data", "-p rollback WRITER --data --yes").after(&["deploy"]).may(&[Redefine, SetBack]),
+    operation("rollback", "-p rollback SERVICE --yes").after(&["deploy"]),
+    operation("rollback with data", "-p rollback WRITER --data --yes").after(&["deploy"]),
     operation("move", "-p move WRITER --to NODE").promises(|it| Some(Promise::On(it.writer, it.node.index))),
-    operation("forced move", "-p move WRITER --to NODE --force").may(&[Stop]),
+    operation("forced move", "-p move WRITER --to NODE --force"),
     operation("rebalance", "rebalance"),
     operation("drain", "node drain NODE").promises(|it| Some(Promise::Drained(it.node.index))),
     operation("drain for removal", "node drain OTHER --for-removal"),
     operation("undrain", "node undrain NODE").after(&["drain"]),
     operation(ADD_NODE, "token create --quiet"),
-    operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").may(&[SetBack]).promises(|it| Some(Promise::Restarted(it.writer))),
-    operation("import", "-p volume import VOLUME --from files --restart").may(&[SetBack]).promises(|it| Some(Promise::Imported(it.writer))),
-    operation("branch drop", "volume branch drop BRANCH --yes").after(&["snapshot rollback"]).may(&[SetBack]),
-    operation("volume restore", "-p backup restore VOLUME --replace").may(&[SetBack]).promises(|it| Some(Promise::Restored(it.writer))),
-    operation("project restore", "-p backup restore --replace").may(&[Stop, Redefine, SetBack]).after(&["backup"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
-    operation("stopped restore", "-p backup restore --replace --no-start").may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::Stopped(it.service))),
-    operation("project rollback", "-p rollback --all --yes").after(&["deploy"]).may(&[Redefine]),
-    operation("project data rollback", "-p rollback --all --data --yes").after(&["deploy"]).may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
-    operation("return to a point", "-p rollback --all --point POINT --data --yes").after(&["restore point"]).may(&[Stop, Redefine, SetBack]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").promises(|it| Some(Promise::Restarted(it.writer))),
+    operation("import", "-p volume import VOLUME --from files --restart").promises(|it| Some(Promise::Imported(it.writer))),
+    operation("branch drop", "volume branch drop BRANCH --yes").after(&["snapshot rollback"]),
+    operation("volume restore", "-p backup restore VOLUME --replace").promises(|it| Some(Promise::Restored(it.writer))),
+    operation("project restore", "-p backup restore --replace").after(&["backup"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation("stopped restore", "-p backup restore --replace --no-start").promises(|it| Some(Promise::Stopped(it.service))),
+    operation("project rollback", "-p rollback --all --yes").after(&["deploy"]),
+    operation("project data rollback", "-p rollback --all --data --yes").after(&["deploy"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation("return to a point", "-p rollback --all --point POINT --data --yes").after(&["restore point"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
 ];
 
 /// These are for nodes that are down.
 #[rustfmt::skip]
 pub(crate) const EMERGENCY: &[Operation] = &[
-    operation("promote", "volume promote STRANDED --yes").may(&[SetBack]),
-    operation("forced promote", "volume promote STRANDED --force --gone DOWN --yes").may(&[Override]),
-    operation("replace", "-p service replace MEMBER REPLACEMENT --yes").may(&[SetBack]),
-    operation(FROM_REPLICA, "-p service replace PRIMARY --from-replica --yes").may(&[Stop, SetBack]),
+    operation("promote", "volume promote STRANDED --yes"),
+    operation("forced promote", "volume promote STRANDED --force --gone DOWN --yes"),
+    operation("replace", "-p service replace MEMBER REPLACEMENT --yes"),
+    operation(FROM_REPLICA, "-p service replace PRIMARY --from-replica --yes"),
     operation("node rm", "node rm DOWN --yes").after(&["drain for removal"]),
-    operation("forced node rm", "node rm DOWN --force --yes").may(&[Override]),
-    operation("recover", "recover --gone ALL_DOWN --with-members --yes").may(&[Override]),
+    operation("forced node rm", "node rm DOWN --force --yes"),
+    operation("recover", "recover --gone ALL_DOWN --with-members --yes"),
 ];
 
 /// These leave the containers alone.
@@ -147,7 +145,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(super) fn choose(project: &'static str) -> Self {
+    pub(crate) fn choose(project: &'static str) -> Self {
         Self {
             via: pick(cluster::machines()),
             node: pick(cluster::machines()),
@@ -221,10 +219,6 @@ impl Outage {
 }
 
 impl Operation {
-    const fn may(self, effects: &'static [Effect]) -> Self {
-        Self { effects, ..self }
-    }
-
     const fn after(self, prerequisites: &'static [&'static str]) -> Self {
         Self { prerequisites, ..self }
     }
@@ -241,7 +235,7 @@ impl Operation {
         self.template.contains("backup ")
     }
 
-    pub(super) async fn command(&self, target: &Target) -> Option<Command> {
+    pub(crate) async fn command(&self, target: &Target) -> Option<Command> {
         if let Some(options) = self.template.strip_prefix("deploy") {
             return Some(Command {
                 name: self.name,
@@ -263,12 +257,7 @@ impl Operation {
             words.push(target.word(word, &outage).await?);
         }
         let command = Command::new(via, project, &words.join(" "));
-        Some(Command {
-            name: self.name,
-            effects: self.effects,
-            promise: (self.promise)(target),
-            ..command
-        })
+        Some(Command { name: self.name, promise: (self.promise)(target), ..command })
     }
 
     fn release(&self, target: &Target) -> Release {

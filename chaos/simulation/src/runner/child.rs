@@ -1,12 +1,14 @@
 //! The process of one seed.
 
 use std::io;
+use std::time::Duration;
 
 use flocker_simulator::{Process, now};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::fmt::format::Writer;
 
-use super::{REPORT_FILE, Report};
+use super::REPORT_FILE;
+use super::totals::Report;
 use crate::checks::Check;
 use crate::history::{self, History, Outcome, history};
 use crate::{Arguments, scenario};
@@ -19,7 +21,7 @@ pub(crate) fn run(arguments: Arguments) -> ! {
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("it is allowed");
     let cpu = Some(MAX_CPU_SECONDS);
     setrlimit(Resource::Cpu, Rlimit { current: cpu, maximum: cpu }).ok();
-    if let Some(filter) = arguments.log {
+    if let Some(filter) = &arguments.log {
         let prefix: fn(&mut Writer<'_>) -> _ =
             |line| write!(line, "{:8.3} {}", now().as_secs_f64(), Process::current_name());
         let format = tracing_subscriber::fmt().with_env_filter(filter).with_timer(prefix);
@@ -39,7 +41,7 @@ pub(crate) fn run(arguments: Arguments) -> ! {
     let simulate = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("it starts").block_on(async {
-            Box::pin(scenario::run(arguments.seed, &arguments.only)).await;
+            Box::pin(scenario::run(&arguments)).await;
             finish(&history());
         });
     };
@@ -51,6 +53,9 @@ fn finish(history: &History) -> ! {
     let mut report = Report {
         trace: flocker_simulator::trace(),
         seconds: now().as_secs(),
+        faulty_seconds: faulty_time(history).as_secs(),
+        steps: history.steps.clone(),
+        verdicts: history.verdicts.clone(),
         violations: history.violations.clone(),
         ..Report::default()
     };
@@ -65,6 +70,18 @@ fn finish(history: &History) -> ! {
     let is_written =
         serde_json::to_vec(&report).is_ok_and(|json| std::fs::write(REPORT_FILE, json).is_ok());
     std::process::exit(i32::from(!is_written));
+}
+
+/// The time during which at least one fault lasted.
+fn faulty_time(history: &History) -> Duration {
+    let mut total = Duration::ZERO;
+    let mut counted = Duration::ZERO;
+    for fault in history.actions.iter().filter(|action| action.is_fault()) {
+        let end = fault.ended.min(now());
+        total += end.saturating_sub(fault.began.max(counted));
+        counted = counted.max(end);
+    }
+    total
 }
 
 /// The real standard output, also for a simulated process.

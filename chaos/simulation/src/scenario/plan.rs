@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::faults::{self, Fault};
+use crate::faults::{self, FULL_DISK, Fault, NO_INODES, lasting};
 use crate::operations::catalog::{self, DISRUPTIVE, EMERGENCY, FROM_REPLICA, Operation, QUIET};
 use crate::projects::{PAIR, SHOP, STORE, Variant};
 use crate::random::{pick, seconds, within};
@@ -24,6 +24,15 @@ pub(super) struct Plan {
     pub(super) fault_lanes: usize,
     pub(super) faults: Vec<Fault>,
     pub(super) length: Duration,
+    pub(super) ending: Ending,
+}
+
+/// The last fault, which meets a healthy cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    PowerLoss,
+    Shortage(Fault),
+    Lasting(Fault),
 }
 
 pub(crate) fn parse_name(name: &str) -> Result<String, &'static str> {
@@ -45,7 +54,7 @@ fn choose_names(seed: u64) -> Vec<&'static str> {
     if seed.is_multiple_of(OUTAGE_EVERY) {
         names.extend([in_turn(EMERGENCY, seed / OUTAGE_EVERY).name, pick(EMERGENCY).name]);
     } else {
-        names.extend((0..within(0..5)).map(|_| pick(faults::ALL).name));
+        names.extend((0..pick([0, 1, 1, 2, 2, 3, 3, 4, 4, 4])).map(|_| pick(faults::ALL).name));
     }
     let chosen: Vec<_> =
         catalog::all().filter(|operation| names.contains(&operation.name)).collect();
@@ -67,7 +76,7 @@ impl Plan {
             faults::ALL.into_iter().filter(|fault| names.contains(&fault.name)).collect();
         Self {
             nodes: if names.contains(&"drain for removal") {
-                4
+                pick([3, 4, 4])
             } else {
                 pick([3, 3, 3, 3, 3, 3, 3, 4])
             },
@@ -91,7 +100,13 @@ impl Plan {
             } else {
                 pick([1, 1, 2])
             },
-            length: if emergency.is_empty() { seconds(15.0..45.0) } else { seconds(20.0..80.0) },
+            length: if emergency.is_empty() { seconds(40.0..100.0) } else { seconds(25.0..80.0) },
+            ending: match within(0..20) {
+                _ if !only.is_empty() => Ending::PowerLoss,
+                0 => Ending::Shortage(pick([FULL_DISK, NO_INODES])),
+                1..8 => Ending::Lasting(pick(lasting::ALL)),
+                _ => Ending::PowerLoss,
+            },
             operations,
             emergency,
             faults,

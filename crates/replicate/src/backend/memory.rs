@@ -23,10 +23,13 @@ use crate::space::PoolSpace;
 
 mod line;
 mod live;
+mod losses;
 mod tree;
 
 use flocker_base::sync::locked;
 use line::{Kept, Memory, acceptable, info};
+#[doc(hidden)]
+pub use losses::DiskImage;
 use tree::{Tree, encoded, write_tree};
 
 /// The operations that a test can let fail.

@@ -21,7 +21,7 @@ pub(super) struct Branch {
     pub(super) snapshots: Vec<Kept>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Memory {
     /// The directory that counts as split off.
     pub(super) log: Option<std::path::PathBuf>,

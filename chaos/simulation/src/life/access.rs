@@ -1,0 +1,92 @@
+//! Who may reach each of the wiki's paths, by the routes that status shows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker::api::StatusReport;
+
+use super::file::{File, HOSTS, PATHS, Url};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// No route leads there.
+    Closed,
+    Restricted,
+    Open,
+}
+
+/// The routes in force.
+pub(super) struct Routes(BTreeMap<String, Access>);
+
+impl Routes {
+    pub(super) fn of(report: &StatusReport) -> Self {
+        let access = |url: &String| {
+            let restricts = report.route_rules.get(url).is_some_and(|rule| rule.restricts());
+            (url.clone(), if restricts { Access::Restricted } else { Access::Open })
+        };
+        Self(report.status.routes.iter().map(|own| access(&own.route)).collect())
+    }
+
+    pub(super) fn has(&self, (host, path): Url) -> bool {
+        self.0.contains_key(&format!("http://{host}{path}"))
+    }
+
+    /// The longest path wins.
+    fn access(&self, (host, path): Url) -> Access {
+        let own = |path| self.0.get(&format!("http://{host}{path}")).copied();
+        own(path).or(own("")).unwrap_or(Access::Closed)
+    }
+}
+
+/// What deployments and route commands have asked for.
+#[derive(Default)]
+pub(super) struct Site {
+    /// These stay closed to strangers until a deployment says otherwise.
+    restricted: BTreeSet<Url>,
+    /// The hosts from `route add`, which lead to the service `site` until `route rm`.
+    pub(super) added: BTreeSet<Url>,
+}
+
+impl Site {
+    /// A deployment has been recorded. If it has succeeded, its routes are in force.
+    pub(super) fn deploy(
+        &mut self,
+        file: &File,
+        routes: &Routes,
+        has_succeeded: bool,
+    ) -> Result<(), String> {
+        let all = HOSTS.into_iter().flat_map(|host| PATHS.map(|path| (host, path)));
+        self.restricted = all
+            .filter(|url| routes.access(*url) == Access::Restricted && routes.has(*url))
+            .collect();
+        self.added.retain(|url| !file.routes.contains_key(url));
+        for (url, route) in file.routes.iter().filter(|_| has_succeeded) {
+            let wanted = if route.guard.is_some() { Access::Restricted } else { Access::Open };
+            let found = routes.access(*url);
+            if found != wanted {
+                return Err(format!("{}{} is {found:?}, not {wanted:?}", url.0, url.1));
+            }
+        }
+        Ok(())
+    }
+
+    /// A route command has named this path.
+    pub(super) fn forget(&mut self, url: Url) {
+        self.restricted.remove(&url);
+    }
+
+    /// Fails with a path that has changed without being named. Each is reported once.
+    pub(super) fn verify(&mut self, routes: &Routes, is_served: bool) -> Result<(), String> {
+        let opened =
+            self.restricted.extract_if(.., |url| routes.access(*url) == Access::Open).last();
+        if let Some(url @ (host, path)) = opened {
+            let how = if routes.has(url) { "by its own route" } else { "by a shorter route" };
+            return Err(format!("the restricted path {host}{path} is open {how}"));
+        }
+        let lost = self.added.extract_if(.., |url| is_served && !routes.has(*url)).last();
+        lost.map_or(Ok(()), |(host, _)| {
+            let has_restriction = self.restricted.iter().any(|(own, _)| *own == host);
+            let detail = if has_restriction { ", whose other path is restricted" } else { "" };
+            Err(format!("the added route is gone from {host}{detail}"))
+        })
+    }
+}

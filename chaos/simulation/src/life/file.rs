@@ -1,0 +1,350 @@
+//! The Compose file of a wiki, and the ways in which one release differs from the last.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::machine::containers::UNHEALTHY;
+use crate::projects::PUBLIC_IMAGE;
+use crate::random::{chance, magnitude, pick, try_pick};
+
+pub(super) const WIKI: &str = "wiki";
+/// The project with which the wiki can share its first host.
+pub(super) const GUEST: &str = "blog";
+pub(super) const HOSTS: [&str; 2] = ["wiki.test", "www.test"];
+pub(super) const PATHS: [&str; 2] = ["", "/admin"];
+/// The service that saves what it has acknowledged only when it is stopped.
+pub(super) const SAVES_ON_EXIT: &str = "store";
+/// The volume that the migration job writes to.
+pub(super) const MIGRATED: &str = "rows";
+
+/// Each service, with the volumes that it can have. The two of the database must agree.
+pub(super) const SERVICES: [(&str, &[&str]); 5] = [
+    ("sql", &[MIGRATED, "index"]),
+    ("site", &["media"]),
+    ("panel", &[]),
+    ("search", &["terms"]),
+    (SAVES_ON_EXIT, &["sessions"]),
+];
+const OPTIONAL_SERVICES: [&str; 3] = ["panel", "search", SAVES_ON_EXIT];
+const OPTIONAL_VOLUMES: [(&str, &str); 2] = [("sql", "index"), ("site", "media")];
+/// A file with no more redirects than this is far below every limit of the manual.
+const FEW_REDIRECTS: usize = 50;
+
+pub(super) type Name = &'static str;
+/// A host and a path.
+pub(super) type Url = (Name, Name);
+
+/// What a running container shows of its definition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Instance {
+    pub(super) code: u32,
+    pub(super) secret: Option<u32>,
+    pub(super) volumes: BTreeSet<Name>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Guard {
+    Password,
+    Addresses,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) service: Name,
+    pub(super) guard: Option<Guard>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    Exits(Name),
+    Unhealthy(Name),
+    FailingJob,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Code,
+    Migration,
+    Setting,
+    Secret,
+    Service,
+    Volume,
+    Route,
+    Redirects,
+    /// The file is split into a base and an override.
+    Override,
+    BadServer,
+    BadMigration,
+}
+
+pub(super) const CHANGES: [Change; 11] = [
+    Change::Code,
+    Change::Migration,
+    Change::Setting,
+    Change::Secret,
+    Change::Service,
+    Change::Volume,
+    Change::Route,
+    Change::Redirects,
+    Change::Override,
+    Change::BadServer,
+    Change::BadMigration,
+];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct File {
+    pub(super) services: BTreeMap<Name, Instance>,
+    /// The code of the migration job, for which the site waits.
+    pub(super) job: Option<u32>,
+    pub(super) defect: Option<Defect>,
+    pub(super) routes: BTreeMap<Url, Route>,
+    pub(super) shares_host: bool,
+    pub(super) has_override: bool,
+    redirects: usize,
+    snapshot_seconds: u32,
+    is_spread: bool,
+}
+
+impl File {
+    pub(super) fn first() -> Self {
+        let shares_host = chance(0.2);
+        let home = ((HOSTS[0], ""), Route { service: "site", guard: None });
+        let mut file = Self {
+            services: BTreeMap::new(),
+            job: chance(0.3).then_some(1),
+            defect: None,
+            routes: (shares_host || chance(0.7)).then_some(home).into_iter().collect(),
+            shares_host,
+            has_override: false,
+            redirects: 0,
+            snapshot_seconds: 1,
+            is_spread: chance(0.5),
+        };
+        for (name, volumes) in SERVICES {
+            if !OPTIONAL_SERVICES.contains(&name) || chance(0.25) {
+                let is_kept = |it: &Name| !OPTIONAL_VOLUMES.contains(&(name, it)) || chance(0.4);
+                let volumes = volumes.iter().copied().filter(is_kept).collect();
+                let secret = (name == "sql").then_some(1);
+                file.services.insert(name, Instance { code: 1, secret, volumes });
+            }
+        }
+        file
+    }
+
+    /// Whether the manual promises that it can be deployed.
+    pub(super) const fn is_within_limits(&self) -> bool {
+        self.redirects <= FEW_REDIRECTS
+    }
+
+    /// Corrects the defect of the last release, with new code.
+    pub(super) fn repair(&mut self, code: u32) {
+        match self.defect.take() {
+            Some(Defect::Exits(name) | Defect::Unhealthy(name)) => self.set_code(name, code),
+            Some(Defect::FailingJob) => self.job = Some(code),
+            None => {}
+        }
+    }
+
+    fn set_code(&mut self, name: Name, code: u32) {
+        self.services.entry(name).and_modify(|service| service.code = code);
+    }
+
+    /// `code` is a number that no earlier release has used.
+    pub(super) fn apply(&mut self, change: Change, code: u32) {
+        let any = *pick(self.services.keys());
+        match change {
+            Change::Code if chance(0.5) => self.set_code(any, code),
+            Change::Code => self.services.values_mut().for_each(|service| service.code = code),
+            Change::Migration | Change::BadMigration => {
+                self.job = Some(code);
+                self.set_code("site", code);
+                self.defect =
+                    self.defect.or((change == Change::BadMigration).then_some(Defect::FailingJob));
+            }
+            Change::BadServer => {
+                self.set_code(any, code);
+                self.defect =
+                    self.defect.or(Some(pick([Defect::Exits(any), Defect::Unhealthy(any)])));
+            }
+            Change::Setting => self.snapshot_seconds = self.snapshot_seconds % 2 + 1,
+            Change::Secret => self.change_secret(code),
+            Change::Service => self.toggle_service(pick(OPTIONAL_SERVICES), code),
+            Change::Volume => {
+                let (service, volume) = pick(OPTIONAL_VOLUMES);
+                let volumes =
+                    &mut self.services.get_mut(service).expect("it is in every file").volumes;
+                if !volumes.remove(volume) {
+                    volumes.insert(volume);
+                }
+            }
+            Change::Route => self.change_route(),
+            #[expect(
+                clippy::cast_possible_truncation,
+                clippy::cast_sign_loss,
+                reason = "it is small"
+            )]
+            Change::Redirects => self.redirects = magnitude(1.0..1000.0) as usize - 1,
+            Change::Override => self.has_override = !self.has_override,
+        }
+    }
+
+    /// Gives the secret another value. The site may gain or lose it.
+    pub(super) fn change_secret(&mut self, value: u32) {
+        for (name, service) in &mut self.services {
+            let has_it = if *name == "site" { chance(0.5) } else { service.secret.is_some() };
+            service.secret = has_it.then_some(value);
+        }
+    }
+
+    fn toggle_service(&mut self, name: Name, code: u32) {
+        if matches!(self.defect, Some(Defect::Exits(own) | Defect::Unhealthy(own)) if own == name) {
+            return;
+        }
+        if self.services.remove(name).is_some() {
+            self.routes.retain(|_, route| route.service != name);
+            return;
+        }
+        let own = SERVICES.iter().filter(|(own, _)| *own == name).flat_map(|(_, volumes)| *volumes);
+        self.services
+            .insert(name, Instance { code, secret: None, volumes: own.copied().collect() });
+        if name == "panel" {
+            self.routes.insert(
+                (HOSTS[0], PATHS[1]),
+                Route { service: name, guard: Some(Guard::Password) },
+            );
+        }
+    }
+
+    fn change_route(&mut self) {
+        let url = (pick([HOSTS[0], HOSTS[0], HOSTS[1]]), pick([PATHS[0], PATHS[1], PATHS[1]]));
+        let servers = ["site", "panel"].into_iter().filter(|name| self.services.contains_key(name));
+        let service = try_pick(servers).unwrap_or("site");
+        let guard =
+            pick([None, Some(Guard::Password), Some(Guard::Password), Some(Guard::Addresses)]);
+        if self.shares_host && url == (HOSTS[0], "") {
+            return;
+        }
+        if chance(0.7) || self.routes.remove(&url).is_none() {
+            self.routes.insert(url, Route { service, guard });
+        }
+    }
+
+    /// The same application without routes, as it is deployed beside the original.
+    pub(super) fn without_routes(&self) -> Self {
+        Self { routes: BTreeMap::new(), redirects: 0, has_override: false, ..self.clone() }
+    }
+
+    /// The files of a checkout, by name. Those that end in `.yaml` are merged in their order.
+    pub(super) fn render(&self) -> BTreeMap<&'static str, String> {
+        let secret = self.services.values().find_map(|service| service.secret).unwrap_or_default();
+        let mut files = BTreeMap::from([
+            ("key.txt", secret.to_string()),
+            ("staff.txt", "anna:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n".to_owned()),
+        ]);
+        let mut base = self.clone();
+        if self.has_override {
+            base.services.values_mut().for_each(|service| service.code = 0);
+            base.routes.values_mut().for_each(|route| route.guard = None);
+            files.insert("production.yaml", self.overrides().to_string());
+        }
+        files.insert("compose.yaml", base.document().to_string());
+        files
+    }
+
+    /// What production differs in: its versions, and who may reach its routes.
+    fn overrides(&self) -> Value {
+        let service = |(name, own): (&Name, &Instance)| {
+            let guarded =
+                self.routes.iter().filter(|(_, it)| it.service == *name && it.guard.is_some());
+            let routes = Vec::from_iter(guarded.map(|(url, route)| self.route(*url, *route)));
+            let environment = json!({"RELEASE": own.code.to_string()});
+            (
+                (*name).to_owned(),
+                json!({"environment": environment, "x-flocker": {"routes": routes}}),
+            )
+        };
+        json!({"services": Value::Object(self.services.iter().map(service).collect())})
+    }
+
+    fn document(&self) -> Value {
+        let mut services = json!({"tool": container("job", "tool", 0, "false")});
+        services["tool"]["profiles"] = json!(["tools"]);
+        services["tool"]["secrets"] = json!(["key"]);
+        let mut volumes = json!({});
+        for (name, own) in &self.services {
+            services[name] = self.service(name, own);
+            for volume in &own.volumes {
+                let every = format!("{}s", self.snapshot_seconds);
+                volumes[volume] = json!({"x-flocker": {"snapshot-every": every}});
+            }
+        }
+        if let Some(code) = self.job {
+            let is_broken = self.defect == Some(Defect::FailingJob);
+            let mut job = container("job", "upgrade", code, &is_broken.to_string());
+            job["volumes"] = json!([format!("{MIGRATED}:/{MIGRATED}")]);
+            job["depends_on"] = json!(["sql"]);
+            services["upgrade"] = job;
+            services["site"]["depends_on"] =
+                json!({"upgrade": {"condition": "service_completed_successfully"}});
+        }
+        json!({
+            "x-flocker": {"placement": if self.is_spread { "spread" } else { "together" }},
+            "services": services,
+            "volumes": volumes,
+            "secrets": {"key": {"file": "key.txt"}, "staff": {"file": "staff.txt"}},
+        })
+    }
+
+    fn service(&self, name: Name, own: &Instance) -> Value {
+        let defect = match self.defect {
+            Some(Defect::Exits(broken)) if broken == name => "true",
+            Some(Defect::Unhealthy(broken)) if broken == name => UNHEALTHY,
+            _ => "false",
+        };
+        let served = self.routes.iter().filter(|(_, route)| route.service == name);
+        let mut routes = Vec::from_iter(served.map(|(url, route)| self.route(*url, *route)));
+        routes.extend((0..self.redirects).filter(|_| name == "site").map(|page| {
+            json!({"url": format!("http://old.test/pages/{page}"), "redirect": format!("http://wiki.test/articles/{page}")})
+        }));
+        let mut service = container("serve", name, own.code, defect);
+        service["restart"] = json!("always");
+        service["expose"] = json!([80]);
+        service["healthcheck"] = json!({"test": "true", "interval": "1s"});
+        service["deploy"] = json!({"update_config": {"monitor": "1s"}});
+        service["volumes"] =
+            own.volumes.iter().map(|volume| format!("{volume}:/{volume}")).collect();
+        service["secrets"] = own.secret.iter().map(|_| "key").collect();
+        service["x-flocker"] = json!({"routes": routes});
+        service
+    }
+
+    fn route(&self, (host, path): Url, route: Route) -> Value {
+        let mut rule = json!({"url": format!("http://{host}{path}")});
+        match route.guard {
+            Some(Guard::Password) => rule["basic-auth"] = json!("staff"),
+            Some(Guard::Addresses) => rule["allow"] = json!(["10.0.0.0/8"]),
+            None if self.shares_host && (host, path) == (HOSTS[0], "") => {
+                rule["share-with"] = json!([GUEST])
+            }
+            None => return rule["url"].take(),
+        }
+        rule
+    }
+}
+
+/// The file of the project that has a path on the wiki's host.
+pub(super) fn guest() -> String {
+    let mut posts = container("serve", "posts", 1, "false");
+    posts["expose"] = json!([80]);
+    posts["x-flocker"] = json!({"routes": [format!("http://{}/blog", HOSTS[0])]});
+    json!({"services": {"posts": posts}}).to_string()
+}
+
+fn container(kind: &str, name: &str, code: u32, defect: &str) -> Value {
+    json!({
+        "image": PUBLIC_IMAGE,
+        "command": [kind, name],
+        "environment": {"PROJECT": WIKI, "RELEASE": code.to_string(), "BROKEN": defect},
+    })
+}

@@ -1,0 +1,128 @@
+//! Strikes a command at one of its steps, and then does what Flocker advises.
+
+use std::time::Duration;
+
+use flocker_replicate::Backend as _;
+use tokio::time::sleep;
+
+use crate::cluster::{self, within};
+use crate::effects::Effect;
+use crate::faults::{AGENT_CRASH, FULL_DISK, Fault, ISOLATION, POWER_LOSS, STALLED_REPLICATION};
+use crate::history::{Outcome, history};
+use crate::machine::Machine;
+use crate::operations::{Command, Report};
+use crate::operator::{self, Operator};
+use crate::random::{self, chance, pick, seconds};
+use crate::scenario::SETTLE_LIMIT;
+
+use super::application;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
+
+/// What has come of a command.
+pub(super) struct Ending {
+    /// What it has said, or the advised command that has finished it.
+    pub(super) report: Report,
+    pub(super) fault: Option<&'static str>,
+    pub(super) is_repeated: bool,
+    /// The volumes that had no current replica when it ended.
+    pub(super) unreplicated: Vec<&'static str>,
+}
+
+impl Ending {
+    /// The fault, in the words of a violation.
+    pub(super) fn context(&self) -> String {
+        let outcome = match self.report.outcome {
+            _ if self.is_repeated => "was repeated",
+            Outcome::Done => "succeeded",
+            _ => "failed",
+        };
+        self.fault
+            .map(|fault| format!(" [it {outcome} after the fault '{fault}']"))
+            .unwrap_or_default()
+    }
+}
+
+/// How many containers and branches each machine has. A command's every step changes that.
+fn progress() -> Vec<(usize, usize)> {
+    let of = |machine: &Machine| {
+        let branches = machine.storage.iter().flat_map(|backend| {
+            let volumes = backend.volumes().unwrap_or_default();
+            volumes.into_iter().map(|volume| backend.branches(volume).map_or(0, |all| all.len()))
+        });
+        (machine.containers().running.len(), branches.sum())
+    };
+    cluster::machines().into_iter().map(of).collect()
+}
+
+/// Returns the machine on which the last of so many steps has happened.
+async fn after_steps(count: usize) -> Option<&'static Machine> {
+    let mut machine = None;
+    for _ in 0..count {
+        let before = progress();
+        machine = loop {
+            sleep(POLL_INTERVAL).await;
+            if let Some(index) = progress().iter().zip(&before).position(|(new, old)| new != old) {
+                break Some(cluster::machines()[index]);
+            }
+        };
+    }
+    machine
+}
+
+async fn attempt(command: &Command) -> (Report, Vec<&'static str>) {
+    let report = operator::obey(command.clone()).await;
+    (report, application::unreplicated())
+}
+
+pub(super) async fn run(command: &Command, is_struck: bool) -> Ending {
+    let mut running = std::pin::pin!(attempt(command));
+    let (mut ended, mut struck) = (None, None);
+    if is_struck {
+        let fault = choose_fault();
+        let (steps, length, hits_step) = (random::within(0..8), seconds(2.0..20.0), chance(0.6));
+        tokio::select! {
+            biased;
+            result = &mut running => ended = Some(result),
+            machine = after_steps(steps) => {
+                let machine = machine.filter(|_| hits_step).unwrap_or_else(|| pick(cluster::machines()));
+                struck = Some(fault.name);
+                ended = Some(tokio::join!(&mut running, fault.during(machine, sleep(length))).0);
+            }
+        }
+    }
+    let (report, unreplicated) = match ended {
+        Some(result) => result,
+        None => running.await,
+    };
+    let ending = Ending { report, fault: struck, is_repeated: false, unreplicated };
+    if struck.is_some() { recover(command, ending).await } else { ending }
+}
+
+fn choose_fault() -> Fault {
+    if cluster::machines().len() == 1 {
+        pick([AGENT_CRASH, POWER_LOSS, FULL_DISK])
+    } else {
+        pick([AGENT_CRASH, POWER_LOSS, FULL_DISK, ISOLATION, STALLED_REPLICATION])
+    }
+}
+
+/// Waits for the cluster, and follows the advice of the error, and then that of status.
+async fn recover(command: &Command, ending: Ending) -> Ending {
+    within(SETTLE_LIMIT / 3, crate::checks::settled::is_quiet).await.ok();
+    let mut reports = Vec::new();
+    if let Some(next) = operator::next_after(command, &ending.report) {
+        reports.push(operator::obey(next).await);
+    }
+    let mut operator = Operator::default();
+    within(SETTLE_LIMIT, async || operator.follow_status().await).await.ok();
+    reports.append(&mut operator.reports);
+    let finishes = |report: &Report| {
+        report.outcome == Outcome::Done
+            && history().actions[report.number].effects.has(Effect::Redefine)
+    };
+    match reports.into_iter().rfind(finishes) {
+        Some(report) => Ending { report, is_repeated: true, unreplicated: Vec::new(), ..ending },
+        None => ending,
+    }
+}

@@ -1,0 +1,302 @@
+//! The steps that return to an earlier state: rollbacks, restores, their undo, clones and drills.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flocker_simulator::now;
+
+use super::changes::check_out;
+use super::file::WIKI;
+use super::interruption::{self, Ending};
+use super::model::{Expectation, Moment, volumes_of};
+use super::{Derailed, GRACE, LastRelease, Life, Step, UNDO, application};
+use crate::checks::{Check, settled};
+use crate::cluster::{self, within};
+use crate::history::{Outcome, history};
+use crate::machine::containers::Container;
+use crate::operator;
+use crate::projects::COPY;
+use crate::random::{chance, pick};
+
+/// Volumes get their first automatic backup after five minutes.
+const FIRST_AUTOMATIC_BACKUP: Duration = Duration::from_secs(280);
+/// The history has the last ten releases, and each command can add two.
+const KEPT_RELEASES: u32 = 8;
+
+/// Whether the newest backup is certain to be the one that the operator has made.
+pub(super) fn is_only_backup() -> bool {
+    now() < FIRST_AUTOMATIC_BACKUP
+}
+
+/// A command that returns the whole project to a moment.
+struct WayBack {
+    line: String,
+    target: Moment,
+    has_data: bool,
+    /// What is special about it, in the words of a violation.
+    context: String,
+}
+
+impl Life {
+    pub(super) fn earlier_releases(&self) -> impl Iterator<Item = (&u32, &Moment)> {
+        self.releases.range(self.release.saturating_sub(KEPT_RELEASES)..self.release)
+    }
+
+    fn choose_way_back(&self, step: Step) -> WayBack {
+        let way = |line: String, target: &Moment, has_data| WayBack {
+            line,
+            target: target.clone(),
+            has_data,
+            context: String::new(),
+        };
+        match step {
+            Step::RollBackToRelease => {
+                let (number, target) = pick(self.earlier_releases());
+                way(format!("rollback --all --to {number}"), target, false)
+            }
+            Step::RollBackToPoint => {
+                let (name, target) = pick(&self.points);
+                way(format!("rollback --all --point {name} --data"), target, true)
+            }
+            Step::Restore => way(
+                "backup restore --replace".to_owned(),
+                self.backup.as_ref().expect("there is one"),
+                true,
+            ),
+            _ => {
+                let LastRelease { before, kind, .. } =
+                    self.last_release.as_ref().expect("there is one");
+                let has_data = step == Step::RollBackData;
+                let line = if has_data { "rollback --all --data" } else { "rollback --all" };
+                WayBack {
+                    context: format!(" [of a release {kind}]"),
+                    ..way(line.to_owned(), before, has_data)
+                }
+            }
+        }
+    }
+
+    pub(super) async fn go_back(&mut self, step: Step) -> Result<(), Derailed> {
+        let way = self.choose_way_back(step);
+        let undo = Box::pin(self.return_to(way)).await?;
+        if let Some(undo) = undo.filter(|_| chance(0.6)) {
+            self.write_row().await;
+            self.step = UNDO;
+            Box::pin(self.return_to(undo)).await?;
+        }
+        Ok(())
+    }
+
+    /// What distinguishes the return to this moment from the simplest one.
+    fn circumstances(&self, target: &Moment) -> String {
+        let mounted = volumes_of(&target.services);
+        let is_deleted = |volume: &&str| self.deleted.contains(volume) && !mounted.contains(volume);
+        let mut text = String::new();
+        for (applies, words) in [
+            (target.follows_failure, " [the point follows a failed release]"),
+            (self.present.services.is_empty(), " [the project is down]"),
+            (
+                target.data.volumes().iter().any(is_deleted),
+                " [an unused volume of the point was removed]",
+            ),
+            (
+                !volumes_of(&self.file.services).is_subset(&target.data.volumes()),
+                " [a volume is newer than the point]",
+            ),
+            (
+                self.present.services.keys().any(|it| !target.services.contains_key(it)),
+                " [a service is newer than the point]",
+            ),
+        ] {
+            text.extend(applies.then_some(words));
+        }
+        text
+    }
+
+    /// Whether a volume that this moment's services mount has been removed, so that a command may refuse.
+    fn lacks_volume(&self, target: &Moment) -> bool {
+        !volumes_of(&target.services).is_disjoint(&self.deleted)
+    }
+
+    /// Returns the command that it has printed for undoing it.
+    async fn return_to(&mut self, way: WayBack) -> Result<Option<WayBack>, Derailed> {
+        let WayBack { line, target, has_data, context } = way;
+        let mut before = self.moment();
+        let context = context + &self.circumstances(&target);
+        let project = if line.contains("-p ") { "" } else { WIKI };
+        let yes = if line.starts_with("rollback") { " --yes" } else { "" };
+        let command = self.command(project, &format!("{line}{yes}"));
+        let ending = interruption::run(&command, self.is_struck()).await;
+        let context = context + &ending.context();
+        let present = if ending.fault.is_some() { &before } else { &self.present };
+        let returned = if has_data {
+            Expectation::returned(&target, present, self.step)
+        } else {
+            Expectation::code_of(&target, present)
+        };
+        if ending.fault.is_none() && ending.report.outcome != Outcome::Done {
+            return self.judge_failure(&ending, &target, &context).await.map(|()| None);
+        }
+        let mut options = vec![returned];
+        if ending.report.outcome != Outcome::Done {
+            options.push(Expectation::unchanged(&before));
+        }
+        if has_data {
+            self.verify_replicated(&ending, &volumes_of(&target.services), &context);
+        }
+        self.expect(Check::WayBackAsModelled, &options, &context).await?;
+        if has_data && ending.fault.is_none() {
+            self.keep_saved_rows(&mut before);
+        }
+        let has_returned = ending.report.outcome == Outcome::Done;
+        if self.has_new_release().await {
+            let kind = "that went back";
+            let is_plain = has_returned && !before.services.is_empty() && !before.follows_failure;
+            self.last_release =
+                is_plain.then(|| LastRelease { before: before.clone(), kind, has_data: true });
+            self.revisions.clear();
+            self.present.job = target.job;
+            self.present.follows_failure = target.follows_failure;
+        }
+        self.verify_access(&context).await?;
+        let output = ending.report.output();
+        let undo = operator::command_after(&output, "to undo that:")
+            .filter(|_| !before.services.is_empty());
+        let context = if ending.is_repeated { " [of a command that was repeated]" } else { "" };
+        Ok(undo.map(|line| WayBack {
+            line: line.to_owned(),
+            target: before,
+            has_data: true,
+            context: context.to_owned(),
+        }))
+    }
+
+    /// Without a fault, a command may fail only if something that it needs is gone, and then changes nothing.
+    async fn judge_failure(
+        &mut self,
+        ending: &Ending,
+        target: &Moment,
+        context: &str,
+    ) -> Result<(), Derailed> {
+        let is_refused = ending.report.outcome == Outcome::Refused;
+        if !is_refused || !self.lacks_volume(target) {
+            let error = ending.report.error().unwrap_or_default();
+            self.violate(Check::WayBackAsModelled, &format!("it fails with {error}{context}"));
+        }
+        if is_refused { self.expect_no_change(context).await } else { Err(Derailed) }
+    }
+
+    fn verify_replicated(&self, ending: &Ending, volumes: &BTreeSet<&str>, context: &str) {
+        if cluster::machines().len() == 1
+            || ending.report.outcome != Outcome::Done
+            || ending.is_repeated
+        {
+            return;
+        }
+        let warns = ending
+            .report
+            .stderr
+            .lines()
+            .any(|line| line.starts_with("warning") && line.contains("replica"));
+        match ending.unreplicated.iter().find(|volume| volumes.contains(**volume)) {
+            None => history().hold(Check::SetBackReplicated),
+            Some(_) if warns => history().excuse(Check::SetBackReplicated),
+            Some(volume) => self.violate(
+                Check::SetBackReplicated,
+                &format!("it succeeds while no replica has the data of {volume}{context}"),
+            ),
+        }
+    }
+
+    pub(super) async fn roll_back_service(&mut self) -> Result<(), Derailed> {
+        let name = *pick(self.revisions.keys());
+        let target = self.revisions.remove(name).expect("it was picked");
+        let volumes = &target.services[name].volumes;
+        let has_data = !volumes.is_empty() && chance(0.7);
+        let before = self.moment();
+        let line = format!("rollback {name} --yes{}", if has_data { " --data" } else { "" });
+        let ending = interruption::run(&self.command(WIKI, &line), self.is_struck()).await;
+        let context = ending.context();
+        if ending.fault.is_none() && ending.report.outcome != Outcome::Done {
+            return self.judge_failure(&ending, &Moment::default(), &context).await;
+        }
+        let present = if ending.fault.is_some() { &before } else { &self.present };
+        let mut options = vec![Expectation::service_returned(name, &target, present, has_data)];
+        if ending.report.outcome != Outcome::Done {
+            options.push(Expectation::unchanged(&before));
+        }
+        if has_data {
+            self.verify_replicated(&ending, volumes, &context);
+        }
+        let context = format!("{context}{}", if has_data { " [with data]" } else { "" });
+        self.expect(Check::WayBackAsModelled, &options, &context).await?;
+        self.has_new_release().await;
+        // The project is `modified` now, and has no previous release.
+        self.last_release = None;
+        self.verify_access(&context).await
+    }
+
+    pub(super) async fn clone_point(&mut self) -> Result<(), Derailed> {
+        let (name, point) = pick(self.points.clone());
+        let file = self.file.without_routes();
+        let files = check_out(&file, self.next_number());
+        let line = format!("deploy {files} --clone-from {WIKI}@{name} --wait");
+        let expectation = Expectation::cloned(&point, &file, &self.present);
+        self.copy(COPY, &line, &point, &expectation).await
+    }
+
+    pub(super) async fn drill(&mut self) -> Result<(), Derailed> {
+        let backup = self.backup.clone().expect("there is one");
+        let expectation = Expectation::returned(&backup, &Moment::default(), self.step);
+        self.copy(WIKI, &format!("backup restore --as {COPY}"), &backup, &expectation).await
+    }
+
+    /// Makes a copy of the project, looks at it, and removes it. The original stays as it is.
+    async fn copy(
+        &mut self,
+        project: &'static str,
+        line: &str,
+        source: &Moment,
+        expectation: &Expectation,
+    ) -> Result<(), Derailed> {
+        let originals = Vec::from_iter(application::servers().iter().map(Container::service_id));
+        let report = self.command(project, line).attempt().await;
+        let is_as_expected = async || {
+            let mut copies = application::servers();
+            copies.retain(|own| !originals.contains(&own.service_id()));
+            expectation.compare(&application::observe(&copies)?)
+        };
+        let outcome = match report.error() {
+            None => within(GRACE, is_as_expected).await,
+            Some(_)
+                if report.outcome == Outcome::Refused
+                    && project == COPY
+                    && self.lacks_volume(source) =>
+            {
+                Ok(())
+            }
+            Some(error) => Err(format!("it fails with {error}")),
+        };
+        let outcome =
+            outcome.map_err(|why| format!("{}: {why}{}", self.step, self.circumstances(source)));
+        if history().judge(Check::WayBackAsModelled, WIKI, outcome)
+            && report.output().contains("'flocker route add'")
+        {
+            self.add_route_to_copy(source).await;
+        }
+        if report.outcome != Outcome::Refused {
+            self.succeed(COPY, "down --volumes --yes").await?;
+            within(GRACE, settled::is_quiet).await.ok();
+        }
+        self.expect_no_change("").await
+    }
+
+    /// Follows the advice for seeing a copy in a browser.
+    async fn add_route_to_copy(&self, source: &Moment) {
+        if source.services.contains_key("site") {
+            let added = self.command(COPY, "route add http://copy.test site").attempt().await;
+            let outcome = added.result().map_err(|why| format!("{}: the advised {why}", self.step));
+            history().judge(Check::AdviceWorks, WIKI, outcome);
+        }
+    }
+}
