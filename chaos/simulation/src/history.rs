@@ -233,10 +233,6 @@ impl History {
             .filter(move |action| action.effects.reaches(effect, service))
     }
 
-    pub(crate) fn has_cause(&self, effect: Effect, project: &str, since: Duration) -> bool {
-        self.causes(effect, project, since, now()).next().is_some()
-    }
-
     /// Whether a command had declared this node gone by that time. The user then vouches for what it does.
     pub(crate) fn is_gone(&self, node: usize, at: Duration) -> bool {
         self.causes(Effect::DeclareGone, "", Duration::ZERO, at)

@@ -42,6 +42,7 @@ const ALL: &[KnownFault] = &[
     known("--check accepts a service whose definition is too large", CheckAgrees, &["--check has success", "is too large"]),
     known("the drill of a restricted site gets no route", AdviceWorks, &["drill: the advised", "route add"]),
     // Machines.
+    known("a node of three cannot be drained for removal, even with the advised --partial", AdviceWorks, &["cannot be drained for removal", "--for-removal --partial' had exit 9"]),
     known("a member starts on an older copy of its pool", NoDataLost, &["the member", "after the fault 'older pool'"]),
     known("status does not see a disk without inodes", FaultReported, &["'no inodes'"]),
 ];

@@ -14,6 +14,7 @@ mod changes;
 mod file;
 mod interruption;
 mod model;
+pub(crate) mod planner;
 mod ways_back;
 
 use crate::checks::{Check, settled};

@@ -47,6 +47,9 @@ struct Arguments {
     /// Run sequences of the model of a project's life, on one node.
     #[arg(long, conflicts_with = "only")]
     model: bool,
+    /// Run the model's releases against the deployment planner, with no agent.
+    #[arg(long, conflicts_with_all = ["only", "model", "coverage"])]
+    planner: bool,
     /// Run only these steps of the seed, as a shrunk failure names them.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',', num_args = 0..)]
     steps: Option<Vec<usize>>,

@@ -12,6 +12,8 @@ use crate::operations::{Command, Report};
 
 /// Advice that has been followed so often, and is still given, does not work.
 const MAX_ATTEMPTS: usize = 3;
+/// The history has no more of the problems of one status.
+const SHOWN_PROBLEMS: usize = 12;
 /// The time that advice has to show its effect.
 const EFFECT_DELAY: Duration = Duration::from_secs(8);
 /// The words of commands that only show something.
@@ -95,7 +97,7 @@ pub(crate) async fn run_and_follow(command: &Command) -> Report {
 }
 
 pub(crate) fn note_problems(problems: &[Problem]) {
-    for Problem { kind, entry, .. } in problems {
+    for Problem { kind, entry, .. } in problems.iter().take(SHOWN_PROBLEMS) {
         let advice = entry.command.as_deref().unwrap_or("no advice");
         history().note("", &format!("status: {kind:?}: {} -> {advice}", entry.text));
     }

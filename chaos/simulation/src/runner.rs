@@ -102,6 +102,7 @@ fn shrunk(
 fn options(arguments: &Arguments) -> Vec<String> {
     let mut words = vec!["--seed".to_owned(), arguments.seed.to_string()];
     words.extend(arguments.model.then(|| "--model".to_owned()));
+    words.extend(arguments.planner.then(|| "--planner".to_owned()));
     words.extend(arguments.known.then(|| "--known".to_owned()));
     words.extend(arguments.only.iter().flat_map(|name| ["--only".to_owned(), name.clone()]));
     if let Some(steps) = &arguments.steps {

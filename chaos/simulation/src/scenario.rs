@@ -28,6 +28,9 @@ const LIFE_EVERY: u64 = 7;
 pub(crate) async fn run(arguments: &Arguments) {
     let Arguments { seed, only, .. } = arguments;
     let selected = arguments.steps.as_deref();
+    if arguments.planner {
+        return life::planner::run(selected).await;
+    }
     tokio::spawn(cluster::run());
     let outcome = if arguments.model || (only.is_empty() && seed % LIFE_EVERY == LIFE_EVERY - 1) {
         run_life(if arguments.model { 1 } else { 3 }, selected).await

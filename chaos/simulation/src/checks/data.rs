@@ -201,7 +201,12 @@ fn request_for(
     let is_earlier = |action: &Action| {
         next.previous.is_none_or(|found| history.writes[found].at <= action.ended)
     };
-    let deletion = unspent(Effect::Delete).find(|_| next.previous.is_none());
+    // A deleted volume is replaced by another, even if a container that was starting has still written to it.
+    let created =
+        history.writes.iter().find(|it| it.volume == last.volume).map_or(last.at, |it| it.started);
+    let deletion = history
+        .numbered_causes(Effect::Delete, service.project, created, next.at)
+        .find(|_| next.previous.is_none() && next.volume != last.volume);
     let exact =
         unspent(Effect::SetBack).find(|(number, _)| target(*number) == Some(&next.previous));
     let earlier = unspent(Effect::SetBack).find(|(number, action)| {

@@ -45,6 +45,11 @@ pub(crate) fn may_be_down(service: Service) -> bool {
     })
 }
 
+/// Whether an operator may have removed this service, and not deployed it again.
+pub(crate) fn may_be_removed(service: Service) -> bool {
+    lasts(&history(), Effect::Undefine, service, is_deployment)
+}
+
 /// Whether a release whose servers exit may be in force. A rollback or a restore can bring one back.
 pub(crate) fn may_be_broken(project: &'static str) -> bool {
     let history = history();

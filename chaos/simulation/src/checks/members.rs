@@ -8,17 +8,17 @@ use flocker_simulator::now;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{Check, STOPPING, data, settled};
+use super::{Check, STOPPING, data, expected, settled};
 use crate::cluster::{self, within};
 use crate::effects::Effect;
 use crate::faults::{POWER_LOSS, PROBE};
 use crate::history::history;
 use crate::machine::Machine;
 use crate::machine::containers::{Container, KILLED};
-use crate::projects::STORE;
+use crate::projects::{STORE, servers};
 use crate::random::{pick, within as number_in};
 
-/// An agent cannot know of a fault that is younger than this.
+/// An agent cannot know of a fault or a forced stop that is younger than this.
 const NOTICE: Duration = Duration::from_secs(4);
 /// Several times the duration of a lease.
 const OUTAGE: Duration = Duration::from_secs(10);
@@ -31,6 +31,7 @@ pub(crate) fn on_stop(container: &Container) {
         return;
     }
     let serving: Vec<Container> = cluster::containers().into_iter().filter(is_member).collect();
+    let is_smaller = servers(STORE).any(expected::may_be_removed);
     let mut history = history();
     let since = data::disturbed_since(&history, Effect::Outage, now()).saturating_sub(STOPPING);
     let is_forced =
@@ -39,15 +40,17 @@ pub(crate) fn on_stop(container: &Container) {
     if is_forced || serving.len() < 2 {
         return;
     }
-    let is_unnoticed =
-        history.actions.iter().any(|action| action.is_fault() && action.began + NOTICE > now());
+    let is_unnoticed = history.actions.iter().any(|action| {
+        (action.is_fault() || action.effects.has(Effect::Interrupt))
+            && action.began + NOTICE > now()
+    });
     let is_shutdown = history
         .causes(Effect::Interrupt, "", now().saturating_sub(STOPPING), now())
         .any(|action| action.is_fault() && action.effects.nodes.contains(&container.node));
     let has_gone_member = (0..cluster::machines().len()).any(|node| history.is_gone(node, now()));
     if serving.len() > 2 {
         history.hold(Check::MajorityKept);
-    } else if is_unnoticed || is_shutdown || has_gone_member {
+    } else if is_unnoticed || is_shutdown || has_gone_member || is_smaller {
         history.excuse(Check::MajorityKept);
     } else {
         let text = format!("{} was stopped while another member was down", container.service);

@@ -42,7 +42,7 @@ pub(crate) struct Watch {
     promise: Option<Promise>,
     /// Until it has been seen to hold.
     pending: Option<Promise>,
-    /// The nodes whose containers contradicted it when it was last looked at.
+    /// The nodes whose containers have contradicted it ever since the command has ended.
     dissenters: Vec<usize>,
     before: Vec<Container>,
 }
@@ -55,7 +55,7 @@ impl Watch {
             action,
             promise,
             pending: promise,
-            dissenters: Vec::new(),
+            dissenters: (0..cluster::machines().len()).collect(),
             before: cluster::containers(),
         }
     }
@@ -95,7 +95,10 @@ impl Watch {
             }
             Promise::Ran => false,
         };
-        self.dissenters = all.iter().filter(contradicts).map(|own| own.node).collect();
+        let dissenters = Vec::from_iter(all.iter().filter(contradicts).map(|own| own.node));
+        if has_ended {
+            self.dissenters.retain(|node| dissenters.contains(node));
+        }
         let is_shown = match promise {
             Promise::Released(_) => has_ended,
             Promise::Stopped(_) => true,
@@ -111,7 +114,7 @@ impl Watch {
                 all.iter().any(|own| own.service.name == "task" && own.started >= began)
             }
         };
-        if is_shown && self.dissenters.is_empty() {
+        if is_shown && dissenters.is_empty() {
             self.pending = None;
         }
     }

@@ -64,6 +64,7 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
         is_true(&report.status).map_err(|why| format!("on {}: {why}", machine.name))?;
         if let Some(problem) =
             report.problems.iter().find(|problem| problem.kind == ProblemKind::ReleaseIncomplete)
+            && !report.status.volumes.iter().any(expected::has_lost_master)
         {
             return Err(problem.entry.text.clone());
         }

@@ -99,8 +99,8 @@ impl Life {
         if let Some(checked) = checked {
             let verdict = checked.error().unwrap_or("success".to_owned());
             // Only a cluster can refuse a file for what other projects have.
-            let agrees =
-                checked.error().is_some() == is_refused || (self.has_guest && !is_rightly_refused);
+            let is_about_others = error.contains(&format!("project {GUEST}"));
+            let agrees = checked.error().is_some() == is_refused || is_about_others;
             let outcome = agrees
                 .then_some(())
                 .ok_or(format!("--check has {verdict}, and the deployment {error}"));

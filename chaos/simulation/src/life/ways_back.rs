@@ -12,6 +12,7 @@ use super::model::{Expectation, Moment, volumes_of};
 use super::{Derailed, GRACE, LastRelease, Life, Step, UNDO, application};
 use crate::checks::{Check, settled};
 use crate::cluster::{self, within};
+use crate::faults::FULL_DISK;
 use crate::history::{Outcome, history};
 use crate::machine::containers::Container;
 use crate::operator;
@@ -179,7 +180,13 @@ impl Life {
         context: &str,
     ) -> Result<(), Derailed> {
         let is_refused = ending.report.outcome == Outcome::Refused;
-        if !is_refused || !self.lacks_volume(target) {
+        // A full pool may drop the restore points that have no name.
+        let may_have_expired = history().actions.iter().any(|action| action.name == FULL_DISK.name)
+            && ending.report.stderr.contains("no live node has volume")
+            && ending.report.stderr.contains("restore point point-");
+        if is_refused && may_have_expired {
+            history().excuse(Check::WayBackAsModelled);
+        } else if !is_refused || !self.lacks_volume(target) {
             let error = ending.report.error().unwrap_or_default();
             self.violate(Check::WayBackAsModelled, &format!("it fails with {error}{context}"));
         }
