@@ -5,7 +5,7 @@
 
 use crate::checks::Check::{
     self, AccessAsModelled, AdviceWorks, ChangeAsModelled, CheckAgrees, FaultReported, NoDataLost,
-    SetBackReplicated, WayBackAsModelled,
+    ReturnsOrReports, SetBackReplicated, WayBackAsModelled,
 };
 
 struct KnownFault {
@@ -42,8 +42,10 @@ const ALL: &[KnownFault] = &[
     known("--check accepts a service whose definition is too large", CheckAgrees, &["--check has success", "is too large"]),
     known("the drill of a restricted site gets no route", AdviceWorks, &["drill: the advised", "route add"]),
     // Machines.
+    known("a master that has lost a volume starts on the copy in its other storage", NoDataLost, &["FAULT lost volume, beside a copy in its other storage"]),
+    known("nodes that have traded addresses do not find each other", ReturnsOrReports, &["'traded addresses'"]),
     known("a node of three cannot be drained for removal, even with the advised --partial", AdviceWorks, &["cannot be drained for removal", "--for-removal --partial' had exit 9"]),
-    known("a member starts on an older copy of its pool", NoDataLost, &["the member", "after the fault 'older pool'"]),
+    known("a member starts on an older copy of its pool", NoDataLost, &["the member", "FAULT older pool"]),
     known("status does not see a disk without inodes", FaultReported, &["'no inodes'"]),
 ];
 

@@ -64,9 +64,9 @@ enum Step {
 /// Each step with its name, its weight, and the step that gives it something to do.
 #[rustfmt::skip]
 const STEPS: [(Step, &str, usize, Step); 16] = [
-    (Step::Deploy, "model: deploy", 6, Step::Deploy),
+    (Step::Deploy, "model: deploy", 4, Step::Deploy),
     (Step::Down, "model: down", 1, Step::Deploy),
-    (Step::Run, "model: run", 1, Step::Deploy),
+    (Step::Run, "model: run", 2, Step::Deploy),
     (Step::RemoveVolume, "model: volume rm", 3, Step::Deploy),
     (Step::ChangeRoute, "model: route", 2, Step::Deploy),
     (Step::DeployGuest, "model: guest", 3, Step::Down),
@@ -130,12 +130,18 @@ struct Life {
 /// Runs the selected steps, or else all.
 pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
     // Each sequence has only some kinds of steps and changes, so that those meet often.
-    let chosen = Vec::from_iter((0..random::within(2..6)).map(|_| pick(STEPS)));
+    let mut chosen = Vec::from_iter((0..random::within(2..6)).map(|_| pick(STEPS)));
+    let is_alone = cluster::machines().len() == 1;
+    if !is_alone {
+        // Replicas matter most to the commands that replace data.
+        let replacing =
+            [Step::RollBackData, Step::RollBackService, Step::RollBackToPoint, Step::Restore];
+        chosen.push(pick(STEPS.into_iter().filter(|(step, ..)| replacing.contains(step))));
+    }
     let is_enabled =
         |step| step == Step::Deploy || chosen.iter().any(|it| it.0 == step || it.3 == step);
     let enabled = STEPS.into_iter().filter(|(step, ..)| is_enabled(*step));
     let weighted = Vec::from_iter(enabled.flat_map(|it| std::iter::repeat_n(it, it.2)));
-    let is_alone = cluster::machines().len() == 1;
     let mut life = Life {
         step: STEPS[0].1,
         changes: (0..random::within(1..5)).map(|_| pick(CHANGES)).chain([Change::Code]).collect(),

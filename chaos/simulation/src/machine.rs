@@ -36,7 +36,6 @@ pub(crate) struct Machine {
     disk: PoolSpace,
     pub(crate) host: &'static Host,
     directory: PathBuf,
-    join: Option<String>,
     /// The pool, and the plain directories.
     pub(crate) storage: [Arc<MemoryBackend>; 2],
     state: Mutex<State>,
@@ -51,6 +50,8 @@ pub(crate) struct State {
     /// It has the floating address before this.
     pub(crate) address_until: BootTime,
     pub(crate) address: Option<Ipv4Addr>,
+    /// The token with which its agent is started.
+    pub(crate) join: Option<String>,
     pub(crate) shortage: Option<Shortage>,
     /// Added to each answer of Docker.
     pub(crate) docker_delay: Duration,
@@ -84,9 +85,8 @@ impl Machine {
             disk: choose_disk(),
             host: Host::new(address, directory.clone()),
             directory,
-            join,
             storage: [(); 2].map(|()| Arc::new(MemoryBackend::new().expect("it is created"))),
-            state: Mutex::new(State { address: Some(address), ..State::default() }),
+            state: Mutex::new(State { address: Some(address), join, ..State::default() }),
             containers: Mutex::new(Containers::new(index.into())),
         }));
         machine.reboot();
@@ -192,8 +192,9 @@ impl Machine {
     }
 
     fn options(&self) -> UpOptions {
+        let join = self.state().join.clone();
         UpOptions {
-            join: self.join.clone(),
+            join,
             name: None,
             default_name: Name::new(self.name.clone()).expect("a valid name"),
             region: None,

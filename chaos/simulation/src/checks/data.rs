@@ -171,7 +171,7 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
         .or(is_gone.then_some(Explanation::GoneNode))
         .ok_or_else(|| {
             let kind = if last.service.is_member() { "the member " } else { "" };
-            let cause = lost_storage.map(|fault| format!(", after the fault '{}'", fault.name));
+            let cause = lost_storage.map(|fault| format!(", after '{}'", fault.text));
             format!(
                 "{kind}{} lost its writes from {since:.1?} to {:.1?}, and found {}{}",
                 last.service,

@@ -67,7 +67,9 @@ pub(crate) async fn probe_lasting(fault: Fault) {
     let mut outcome = within(RETURN_LIMIT, have_returned).await;
     if outcome.is_err() {
         let mut problems = settled::problems().await.unwrap_or_default();
-        problems.retain(|new| others.iter().all(|old| old.kind != new.kind));
+        problems.retain(|new| {
+            others.iter().all(|old| (old.kind, &old.subjects) != (new.kind, &new.subjects))
+        });
         // Only the loss of data can leave a choice to people. Nodes that reach each other need none.
         if fault.loses_storage() && down().is_some_and(|service| is_named(service, &problems)) {
             outcome = Ok(());

@@ -19,13 +19,19 @@ use crate::random::try_pick;
 /// Each machine's storage as it was when the faults began.
 static EARLIER: Mutex<Vec<[DiskImage; 2]>> = Mutex::new(Vec::new());
 
+/// Ends the text of a loss in one storage, if the node has the volume in its other storage too.
+const OTHER_COPY: &str = ", beside a copy in its other storage";
+
 const fn loss(name: &'static str, inject: super::Inject) -> Fault {
     Fault { name, effects: &[Effect::Fault, Effect::Outage, Effect::LoseStorage], inject }
 }
 
+pub(crate) const LOST_VOLUME: Fault =
+    loss("lost volume", |machine| lose(machine, MemoryBackend::lose_volume));
+
 pub(crate) const ALL: [Fault; 6] = [
     loss("lost live directory", |machine| lose(machine, MemoryBackend::lose_live_directory)),
-    loss("lost volume", |machine| lose(machine, MemoryBackend::lose_volume)),
+    LOST_VOLUME,
     loss("lost pool", |machine| replace_storage(machine, Default::default())),
     loss("older pool", |machine| {
         let images = locked(&EARLIER).get_mut(machine.index).map(std::mem::take);
@@ -65,7 +71,8 @@ fn lose(machine: &'static Machine, delete: fn(&MemoryBackend, VolumeId)) -> Box<
         let all = machine.storage.each_ref().map(|backend| &**backend);
         all.into_iter().filter(is_live).for_each(|backend| delete(backend, volume));
         if all.iter().any(|backend| backend.list(volume).is_ok()) && !all.iter().any(is_live) {
-            history().note("", "  its other storage has an earlier copy");
+            let mut history = history();
+            history.actions.last_mut().expect("the fault has begun").text.push_str(OTHER_COPY);
         }
         let users = containers.running.values().filter(|own| own.launch.volume == volume);
         for service in Vec::from_iter(users.map(|own| own.group.service)) {
@@ -88,6 +95,8 @@ fn readdress(changes: Vec<(&'static Machine, Ipv4Addr)>) -> Box<dyn FnOnce()> {
     let restart = |(machine, address): (&'static Machine, Ipv4Addr)| {
         machine.reboot();
         machine.state().address = Some(address);
+        // A member is started without the token that it has joined with.
+        machine.state().join = None;
         keep_down(machine)
     };
     let starts: Vec<_> = changes.into_iter().map(restart).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::file::{self, File, GUEST, HOSTS, Instance, Name, SAVES_ON_EXIT, WIKI};
+use super::file::{self, Change, File, GUEST, HOSTS, Instance, Name, SAVES_ON_EXIT, WIKI};
 use super::model::{Expectation, Moment, ROW, SCHEMA, Services, volumes_of};
 use super::{Derailed, LastRelease, Life, application, interruption};
 use crate::checks::Check;
@@ -199,7 +199,7 @@ impl Life {
     pub(super) async fn run_tool(&mut self) -> Result<(), Derailed> {
         let mut file = self.file.clone();
         file.has_override = false;
-        let change = *pick(&self.changes);
+        let change = pick([Change::Code, Change::Secret, *pick(&self.changes)]);
         file.apply(change, self.next_number());
         if !file.is_within_limits() || file.has_override {
             return Ok(());

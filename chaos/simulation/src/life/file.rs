@@ -129,6 +129,9 @@ impl File {
                 file.services.insert(name, Instance { code: 1, secret, volumes });
             }
         }
+        if chance(0.3) {
+            file.change_route();
+        }
         file
     }
 

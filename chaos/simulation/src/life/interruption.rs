@@ -103,7 +103,14 @@ fn choose_fault() -> Fault {
     if cluster::machines().len() == 1 {
         pick([AGENT_CRASH, POWER_LOSS, FULL_DISK])
     } else {
-        pick([AGENT_CRASH, POWER_LOSS, FULL_DISK, ISOLATION, STALLED_REPLICATION])
+        pick([
+            AGENT_CRASH,
+            POWER_LOSS,
+            FULL_DISK,
+            ISOLATION,
+            STALLED_REPLICATION,
+            STALLED_REPLICATION,
+        ])
     }
 }
 

@@ -103,6 +103,8 @@ impl Plan {
             length: if emergency.is_empty() { seconds(40.0..100.0) } else { seconds(25.0..80.0) },
             ending: match within(0..20) {
                 _ if !only.is_empty() => Ending::PowerLoss,
+                // A volume that has changed its storage has more than one place to lose.
+                10.. if names.contains(&"storage change") => Ending::Lasting(lasting::LOST_VOLUME),
                 0 => Ending::Shortage(pick([FULL_DISK, NO_INODES])),
                 1..8 => Ending::Lasting(pick(lasting::ALL)),
                 _ => Ending::PowerLoss,
