@@ -41,15 +41,6 @@ fn fail(errno: c_int) -> c_int {
     -1
 }
 
-/// Those of the files that can be read now.
-pub(crate) fn readable(files: impl Iterator<Item = RawFd>) -> Vec<RawFd> {
-    let mut all: Vec<_> =
-        files.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
-    // SAFETY: the length is that of the array.
-    while unsafe { libc::poll(all.as_mut_ptr(), all.len() as u64, 0) } < 0 {}
-    all.iter().filter(|file| file.revents != 0).map(|file| file.fd).collect()
-}
-
 /// Makes a simulated socket readable.
 pub(crate) fn notify(socket: RawFd) {
     // SAFETY: the network forgets a socket before it is closed.

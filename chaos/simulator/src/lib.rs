@@ -22,6 +22,7 @@ use flocker_base::{BootTime, Clock, WallTime};
 pub mod guard;
 mod interpose;
 mod network;
+mod readiness;
 mod scheduler;
 #[cfg(test)]
 mod tests;

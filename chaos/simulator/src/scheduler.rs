@@ -14,8 +14,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::thread::futex;
 
+use crate::Host;
 use crate::network::Network;
-use crate::{Host, interpose};
+use crate::readiness::Readiness;
 
 /// The time that a thread's turn takes, so that a busy loop does not stop the clock.
 const TURN: Duration = Duration::from_micros(10);
@@ -24,6 +25,17 @@ const MAX_JUMP: Duration = Duration::from_secs(1);
 
 thread_local! {
     static CURRENT: Cell<Option<&'static Thread>> = const { Cell::new(None) };
+    static CREATOR: Cell<Option<Creator>> = const { Cell::new(None) };
+}
+
+/// Closes a world's own file when the thread that has created the world ends. A test program creates many.
+struct Creator(&'static Mutex<World>);
+
+impl Drop for Creator {
+    fn drop(&mut self) {
+        let readiness = std::mem::take(&mut locked(self.0).readiness);
+        drop(readiness);
+    }
 }
 
 pub(crate) fn current() -> Option<&'static Thread> {
@@ -45,6 +57,8 @@ struct Waiting {
     thread: &'static Thread,
     wait: Wait,
     deadline: Duration,
+    /// Whether the file that it waits for has been found readable.
+    is_readable: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -77,6 +91,11 @@ pub(crate) struct World {
     pub(crate) files: BTreeMap<RawFd, usize>,
     pub(crate) living: Vec<libc::pthread_t>,
     waiting: Vec<Waiting>,
+    /// The indices in `waiting` of the threads that can run. It is kept for its allocation.
+    ready: Vec<usize>,
+    readiness: Readiness,
+    /// Whether the running thread was chosen with a readable file.
+    pub(crate) has_events: bool,
 }
 
 pub(crate) struct Thread {
@@ -98,7 +117,11 @@ pub(crate) fn create_world(seed: u64) {
         files: BTreeMap::new(),
         living: Vec::new(),
         waiting: Vec::new(),
+        ready: Vec::new(),
+        readiness: Readiness::default(),
+        has_events: false,
     })));
+    CREATOR.set(Some(Creator(world)));
     CURRENT.set(Some(Box::leak(Box::new(Thread { world, process: 0, has_turn: 0.into() }))));
 }
 
@@ -116,7 +139,7 @@ impl Thread {
         let mut world = self.world();
         let process = world.next_process.take().unwrap_or(self.process);
         let thread = Box::leak(Box::new(Self { world: self.world, process, has_turn: 0.into() }));
-        world.waiting.push(Waiting { thread, wait: Wait::Nothing, deadline: Duration::MAX });
+        world.enqueue(thread, Wait::Nothing, Duration::MAX);
         thread
     }
 
@@ -138,7 +161,7 @@ impl Thread {
     pub(crate) fn wait(&'static self, wait: Wait, timeout: Duration) -> bool {
         let mut world = self.world();
         let deadline = world.now.saturating_add(timeout);
-        world.waiting.push(Waiting { thread: self, wait, deadline });
+        world.enqueue(self, wait, deadline);
         let next = world.next();
         drop(world);
         if !std::ptr::eq(next, self) {
@@ -185,6 +208,14 @@ impl World {
     pub(crate) fn forget_file(&mut self, fd: RawFd) {
         self.files.remove(&fd);
         self.network.sockets.remove(&fd);
+        self.readiness.forget(fd);
+    }
+
+    fn enqueue(&mut self, thread: &'static Thread, wait: Wait, deadline: Duration) {
+        if let Wait::Readable(fd) = wait {
+            self.readiness.watch(fd);
+        }
+        self.waiting.push(Waiting { thread, wait, deadline, is_readable: false });
     }
 
     /// Chooses the next thread, after advancing time until there is one.
@@ -196,15 +227,18 @@ impl World {
                 self.poll_files();
             }
             must_poll = false;
-            let ready: Vec<usize> = self
-                .unpaused()
-                .filter(|(_, entry)| self.is_ready(entry))
-                .map(|(index, _)| index)
-                .collect();
-            if !ready.is_empty() {
-                let index = ready[self.random.random_range(..ready.len())];
+            let mut ready = std::mem::take(&mut self.ready);
+            ready.clear();
+            ready.extend(
+                self.unpaused().filter(|(_, entry)| self.is_ready(entry)).map(|(index, _)| index),
+            );
+            self.ready = ready;
+            if !self.ready.is_empty() {
+                let index = self.ready[self.random.random_range(..self.ready.len())];
                 (self.now, index).hash(&mut self.trace);
-                return self.waiting.remove(index).thread;
+                let chosen = self.waiting.remove(index);
+                self.has_events = chosen.is_readable;
+                return chosen.thread;
             }
             let deadlines = self.unpaused().map(|(_, entry)| entry.deadline);
             let next = deadlines.chain(self.network.next_arrival()).min().unwrap_or(Duration::MAX);
@@ -222,20 +256,23 @@ impl World {
         entry.deadline <= self.now
             || match entry.wait {
                 Wait::Nothing => true,
-                Wait::Deadline | Wait::Readable(_) => false,
+                Wait::Deadline => false,
+                Wait::Readable(_) => entry.is_readable,
                 Wait::Futex(word, value) => word.load(Ordering::Relaxed) != value,
                 Wait::Exit(id) => !self.living.contains(&id),
             }
     }
 
     fn poll_files(&mut self) {
-        let file =
-            |entry: &Waiting| if let Wait::Readable(fd) = entry.wait { Some(fd) } else { None };
-        let readable = interpose::readable(self.waiting.iter().filter_map(file));
-        for entry in &mut self.waiting {
-            if file(entry).is_some_and(|fd| readable.contains(&fd)) {
-                entry.wait = Wait::Nothing;
+        self.readiness.poll(|fd| {
+            let mut is_awaited = false;
+            for entry in &mut self.waiting {
+                if matches!(entry.wait, Wait::Readable(own) if own == fd) {
+                    entry.is_readable = true;
+                    is_awaited = true;
+                }
             }
-        }
+            is_awaited
+        });
     }
 }

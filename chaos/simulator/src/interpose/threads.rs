@@ -117,7 +117,8 @@ replace! {
 
     fn epoll_wait(epoll: c_int, events: *mut epoll_event, capacity: c_int, millis: c_int) -> c_int = |me, real| {
         me.wait(Wait::Readable(epoll), u64::try_from(millis).map_or(Duration::MAX, Duration::from_millis));
-        real(epoll, events, capacity, 0)
+        let has_events = me.world().has_events;
+        if has_events { real(epoll, events, capacity, 0) } else { 0 }
     }
 
     fn nanosleep(time: *const timespec, left: *mut timespec) -> c_int = |me, real| {
