@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use flocker_base::{BootTime, Clock, WallTime};
 
+mod context;
 pub mod guard;
 mod interpose;
 mod network;
@@ -34,13 +35,18 @@ use scheduler::{ProcessState, Status, World};
 /// one simulation in a program.
 pub fn enter(seed: u64) {
     if scheduler::current().is_none() {
-        scheduler::create_world(seed);
+        scheduler::create_world(seed, false);
     }
 }
 
 /// Like [`enter`], with a monotonic clock that does not depend on the real one.
+///
+/// On x86-64, all of its threads also run on the caller's kernel thread. That is faster and gives the same trace, but
+/// they share what the kernel keeps for a thread, such as its namespaces, and a debugger shows only the running one.
 pub fn enter_at_fixed_time(seed: u64) {
-    enter(seed);
+    if scheduler::current().is_none() {
+        scheduler::create_world(seed, context::Context::is_supported());
+    }
     world(|world| world.origin = Duration::from_secs(1_000_000));
 }
 

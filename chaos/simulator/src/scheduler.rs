@@ -1,6 +1,8 @@
 //! Decides which thread runs, and advances virtual time. While the world is locked, nothing here may call a
 //! function that `interpose` replaces.
 
+#![expect(unsafe_code, reason = "it decides which context is the running one")]
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _};
@@ -15,6 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rustix::thread::futex;
 
 use crate::Host;
+use crate::context::Context;
 use crate::network::Network;
 use crate::readiness::Readiness;
 
@@ -101,10 +104,29 @@ pub(crate) struct World {
 pub(crate) struct Thread {
     world: &'static Mutex<World>,
     pub(crate) process: usize,
-    has_turn: AtomicU32,
+    has_turn: Signal,
+    /// Either all threads of a world have one, or none does.
+    pub(crate) context: Option<&'static Context>,
 }
 
-pub(crate) fn create_world(seed: u64) {
+/// A binary semaphore between kernel threads.
+#[derive(Default)]
+pub(crate) struct Signal(AtomicU32);
+
+impl Signal {
+    pub(crate) fn give(&self) {
+        self.0.store(1, Ordering::Release);
+        futex::wake(&self.0, futex::Flags::PRIVATE, 1).expect("the word is valid");
+    }
+
+    pub(crate) fn take(&self) {
+        while self.0.swap(0, Ordering::Acquire) == 0 {
+            futex::wait(&self.0, futex::Flags::PRIVATE, 0, None).ok();
+        }
+    }
+}
+
+pub(crate) fn create_world(seed: u64, has_contexts: bool) {
     let real = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     let world = Box::leak(Box::new(Mutex::new(World {
         now: Duration::ZERO,
@@ -122,10 +144,15 @@ pub(crate) fn create_world(seed: u64) {
         has_events: false,
     })));
     CREATOR.set(Some(Creator(world)));
-    CURRENT.set(Some(Box::leak(Box::new(Thread { world, process: 0, has_turn: 0.into() }))));
+    CURRENT.set(Some(Thread::new(world, 0, has_contexts)));
 }
 
 impl Thread {
+    fn new(world: &'static Mutex<World>, process: usize, has_context: bool) -> &'static Self {
+        let context = has_context.then(Context::new);
+        Box::leak(Box::new(Self { world, process, has_turn: Signal::default(), context }))
+    }
+
     pub(crate) fn world(&self) -> MutexGuard<'static, World> {
         locked(self.world)
     }
@@ -138,14 +165,18 @@ impl Thread {
     pub(crate) fn child(&self) -> &'static Self {
         let mut world = self.world();
         let process = world.next_process.take().unwrap_or(self.process);
-        let thread = Box::leak(Box::new(Self { world: self.world, process, has_turn: 0.into() }));
+        let thread = Self::new(self.world, process, self.context.is_some());
         world.enqueue(thread, Wait::Nothing, Duration::MAX);
         thread
     }
 
     pub(crate) fn begin(&'static self) {
         CURRENT.set(Some(self));
-        self.await_turn();
+        match self.context {
+            // SAFETY: the thread is the current one, and begins once.
+            Some(context) => unsafe { context.lend() },
+            None => self.has_turn.take(),
+        }
     }
 
     pub(crate) fn end(&self, id: libc::pthread_t) {
@@ -154,7 +185,11 @@ impl Thread {
         let next = world.next();
         drop(world);
         CURRENT.set(None);
-        next.give_turn();
+        match self.context.zip(next.context) {
+            // SAFETY: this thread has begun and runs, and the other was waiting.
+            Some((own, next)) => unsafe { own.leave(next) },
+            None => next.has_turn.give(),
+        }
     }
 
     /// Lets other threads run. Returns whether the timeout has passed.
@@ -165,21 +200,15 @@ impl Thread {
         let next = world.next();
         drop(world);
         if !std::ptr::eq(next, self) {
-            next.give_turn();
-            self.await_turn();
+            if let Some((own, next)) = self.context.zip(next.context) {
+                // SAFETY: this thread runs, and the other was waiting.
+                unsafe { own.switch(next) };
+            } else {
+                next.has_turn.give();
+                self.has_turn.take();
+            }
         }
         self.world().now >= deadline
-    }
-
-    fn give_turn(&self) {
-        self.has_turn.store(1, Ordering::Release);
-        futex::wake(&self.has_turn, futex::Flags::PRIVATE, 1).expect("the word is valid");
-    }
-
-    fn await_turn(&self) {
-        while self.has_turn.swap(0, Ordering::Acquire) == 0 {
-            futex::wait(&self.has_turn, futex::Flags::PRIVATE, 0, None).ok();
-        }
     }
 }
 

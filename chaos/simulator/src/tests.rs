@@ -1,5 +1,6 @@
 //! The simulator's promises, on small programs.
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
@@ -31,6 +32,25 @@ fn the_seed_decides_the_order_of_threads_and_of_hash_sets() {
     let [first, again, other] = [1, 1, 2].map(|seed| simulate(seed, program));
     assert_eq!(first, again);
     assert!(first[0] != other[0] && first[1] != other[1]);
+}
+
+#[test]
+fn threads_take_the_same_turns_on_one_kernel_thread_as_on_their_own() {
+    thread_local!(static NUMBER: Cell<u32> = const { Cell::new(0) });
+    let run = |enter: fn(u64)| {
+        enter(1);
+        let count = |number| {
+            NUMBER.set(number);
+            park_timeout(HOUR);
+            NUMBER.get()
+        };
+        let threads = Vec::from_iter((0..16).map(|number| spawn(move || count(number))));
+        assert!(threads.into_iter().map(|thread| thread.join().unwrap()).eq(0..16));
+        trace()
+    };
+    let [own, shared] =
+        [enter, enter_at_fixed_time].map(|enter| spawn(move || run(enter)).join().unwrap());
+    assert_eq!(own, shared);
 }
 
 #[test]

@@ -84,8 +84,12 @@ replace! {
     fn pthread_create(
         id: *mut pthread_t, attributes: *const pthread_attr_t, main: Main, argument: *mut c_void,
     ) -> c_int = |me, real| {
-        let start = Box::into_raw(Box::new(Start { thread: me.child(), main, argument }));
+        let thread = me.child();
+        let start = Box::into_raw(Box::new(Start { thread, main, argument }));
         assert_eq!(real(id, attributes, begin, start.cast()), 0, "cannot start a thread");
+        if let Some(context) = thread.context {
+            context.await_lent();
+        }
         me.world().living.push(*id);
         0
     }
