@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use flocker_base::{BootTime, Clock, WallTime};
 
+mod allocator;
 mod context;
 pub mod guard;
 mod interpose;
@@ -28,6 +29,7 @@ mod scheduler;
 #[cfg(test)]
 mod tests;
 
+pub use allocator::Allocator;
 use scheduler::{ProcessState, Status, World};
 
 /// Puts the calling thread into a new simulation, for the rest of its life. Monotonic time continues from its real

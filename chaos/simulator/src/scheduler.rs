@@ -17,6 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rustix::thread::futex;
 
 use crate::Host;
+use crate::allocator::FreeLists;
 use crate::context::Context;
 use crate::network::Network;
 use crate::readiness::Readiness;
@@ -41,6 +42,7 @@ impl Drop for Creator {
     }
 }
 
+#[inline]
 pub(crate) fn current() -> Option<&'static Thread> {
     CURRENT.get()
 }
@@ -104,6 +106,7 @@ pub(crate) struct World {
 pub(crate) struct Thread {
     world: &'static Mutex<World>,
     pub(crate) process: usize,
+    pub(crate) free_lists: &'static FreeLists,
     has_turn: Signal,
     /// Either all threads of a world have one, or none does.
     pub(crate) context: Option<&'static Context>,
@@ -144,13 +147,24 @@ pub(crate) fn create_world(seed: u64, has_contexts: bool) {
         has_events: false,
     })));
     CREATOR.set(Some(Creator(world)));
-    CURRENT.set(Some(Thread::new(world, 0, has_contexts)));
+    CURRENT.set(Some(Thread::new(world, Box::leak(Box::new(FreeLists::new())), 0, has_contexts)));
 }
 
 impl Thread {
-    fn new(world: &'static Mutex<World>, process: usize, has_context: bool) -> &'static Self {
+    fn new(
+        world: &'static Mutex<World>,
+        free_lists: &'static FreeLists,
+        process: usize,
+        has_context: bool,
+    ) -> &'static Self {
         let context = has_context.then(Context::new);
-        Box::leak(Box::new(Self { world, process, has_turn: Signal::default(), context }))
+        Box::leak(Box::new(Self {
+            world,
+            process,
+            free_lists,
+            has_turn: Signal::default(),
+            context,
+        }))
     }
 
     pub(crate) fn world(&self) -> MutexGuard<'static, World> {
@@ -165,7 +179,7 @@ impl Thread {
     pub(crate) fn child(&self) -> &'static Self {
         let mut world = self.world();
         let process = world.next_process.take().unwrap_or(self.process);
-        let thread = Self::new(self.world, process, self.context.is_some());
+        let thread = Self::new(self.world, self.free_lists, process, self.context.is_some());
         world.enqueue(thread, Wait::Nothing, Duration::MAX);
         thread
     }

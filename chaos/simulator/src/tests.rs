@@ -8,6 +8,9 @@ use std::thread::{park_timeout, scope, spawn};
 
 use super::*;
 
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn simulate<T: Send + 'static>(seed: u64, program: fn() -> T) -> T {
@@ -77,6 +80,23 @@ fn a_process_runs_neither_while_paused_nor_after_a_kill() {
         assert_eq!(count_later(), 5);
         assert_eq!(now().as_secs(), 10 * 3600);
     });
+}
+
+#[test]
+fn a_block_keeps_its_contents_as_it_grows_and_leaves_the_simulation() {
+    let mut numbers = simulate(1, || {
+        let mut numbers = Vec::new();
+        for number in 0..5000_u32 {
+            numbers.reserve_exact(1);
+            numbers.push(number);
+            assert!(vec![0_u32; numbers.len()].iter().all(|zero| *zero == 0));
+        }
+        numbers.truncate(100);
+        numbers.shrink_to_fit();
+        numbers
+    });
+    numbers.extend(100..200);
+    assert!(numbers.into_iter().eq(0..200));
 }
 
 #[test]
