@@ -30,7 +30,7 @@ mod scheduler;
 mod tests;
 
 pub use allocator::Allocator;
-use scheduler::{ProcessState, Status, World};
+use scheduler::{ProcessState, World};
 
 /// Puts the calling thread into a new simulation, for the rest of its life. Monotonic time continues from its real
 /// value, so existing timers stay valid. For a repeatable run, create all threads and runtimes afterwards, and run
@@ -141,12 +141,7 @@ impl Process {
 
     /// As SIGSTOP and SIGCONT.
     pub fn set_paused(self, is_paused: bool) {
-        world(|world| {
-            let status = &mut world.processes[self.0].status;
-            if *status != Status::Killed {
-                *status = if is_paused { Status::Paused } else { Status::Running };
-            }
-        });
+        world(|world| world.set_paused(self.0, is_paused));
     }
 
     /// As SIGKILL: its threads never run again, no destructor runs, and its files and sockets are closed.

@@ -60,6 +60,8 @@ pub(crate) enum Wait {
 
 struct Waiting {
     thread: &'static Thread,
+    /// Whether its process runs. Each turn reads this for all threads, so it is copied here.
+    is_running: bool,
     wait: Wait,
     deadline: Duration,
     /// Whether the file that it waits for has been found readable.
@@ -238,6 +240,15 @@ impl World {
         woken
     }
 
+    pub(crate) fn set_paused(&mut self, process: usize, is_paused: bool) {
+        let status = &mut self.processes[process].status;
+        if *status != Status::Killed {
+            *status = if is_paused { Status::Paused } else { Status::Running };
+            let own = self.waiting.iter_mut().filter(|entry| entry.thread.process == process);
+            own.for_each(|entry| entry.is_running = !is_paused);
+        }
+    }
+
     /// Returns the process's open files.
     pub(crate) fn kill(&mut self, process: usize) -> Vec<RawFd> {
         self.processes[process].status = Status::Killed;
@@ -258,7 +269,8 @@ impl World {
         if let Wait::Readable(fd) = wait {
             self.readiness.watch(fd);
         }
-        self.waiting.push(Waiting { thread, wait, deadline, is_readable: false });
+        let is_running = self.processes[thread.process].status == Status::Running;
+        self.waiting.push(Waiting { thread, is_running, wait, deadline, is_readable: false });
     }
 
     /// Chooses the next thread, after advancing time until there is one.
@@ -270,12 +282,16 @@ impl World {
                 self.poll_files();
             }
             must_poll = false;
-            let mut ready = std::mem::take(&mut self.ready);
-            ready.clear();
-            ready.extend(
-                self.unpaused().filter(|(_, entry)| self.is_ready(entry)).map(|(index, _)| index),
-            );
-            self.ready = ready;
+            let mut next = self.network.next_arrival().unwrap_or(Duration::MAX);
+            self.ready.clear();
+            for (index, entry) in self.waiting.iter().enumerate() {
+                if entry.is_running {
+                    next = next.min(entry.deadline);
+                    if self.is_ready(entry) {
+                        self.ready.push(index);
+                    }
+                }
+            }
             if !self.ready.is_empty() {
                 let index = self.ready[self.random.random_range(..self.ready.len())];
                 (self.now, index).hash(&mut self.trace);
@@ -283,16 +299,9 @@ impl World {
                 self.has_events = chosen.is_readable;
                 return chosen.thread;
             }
-            let deadlines = self.unpaused().map(|(_, entry)| entry.deadline);
-            let next = deadlines.chain(self.network.next_arrival()).min().unwrap_or(Duration::MAX);
             must_poll |= next > self.now + MAX_JUMP;
             self.now = next.min(self.now + MAX_JUMP);
         }
-    }
-
-    fn unpaused(&self) -> impl Iterator<Item = (usize, &Waiting)> {
-        let runs = |entry: &Waiting| self.processes[entry.thread.process].status == Status::Running;
-        self.waiting.iter().enumerate().filter(move |(_, entry)| runs(entry))
     }
 
     fn is_ready(&self, entry: &Waiting) -> bool {
