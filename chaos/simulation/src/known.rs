@@ -33,6 +33,8 @@ const ALL: &[KnownFault] = &[
     known("going back empties a volume that was added beside another", WayBackAsModelled, &["has the row none", "(it was added beside another of its service"]),
     known("a service's data rollback succeeds before a replica has the data", SetBackReplicated, &["service rollback"]),
     known("run deploys the secret of its checkout", ChangeAsModelled, &["run: ", "[the checkout has another secret]"]),
+    known("a full pool drops the point that an unfinished rollback needs", AdviceWorks, &["OperationInterrupted (the rollback", "no live node has volume"]),
+    known("an interrupted data rollback leaves its service stopped", WayBackAsModelled, &["service rollback", "does not serve", "[it failed after the fault", "[with data]"]),
     // Routes.
     known("going back after down opens a restricted path", AccessAsModelled, &["the restricted path", "[the project is down]"]),
     known("going back past a service opens its restricted path", AccessAsModelled, &["is open by a shorter route", "[a service is newer than the point]"]),

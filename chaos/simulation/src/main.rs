@@ -30,6 +30,9 @@ mod random;
 mod runner;
 mod scenario;
 
+#[global_allocator]
+static ALLOCATOR: flocker_simulator::Allocator = flocker_simulator::Allocator;
+
 #[derive(Clone, Debug, Parser)]
 struct Arguments {
     /// The first seed.

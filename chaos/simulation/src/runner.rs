@@ -148,7 +148,7 @@ fn run_seed(arguments: &Arguments) -> Result<Report> {
         .current_dir(&directory)
         .env_clear()
         .envs(["HOME", "PATH", "TMPDIR"].map(|name| (name, &directory)))
-        .env("GLIBC_TUNABLES", "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=1000:glibc.malloc.top_pad=0x1000000")
+        .env("GLIBC_TUNABLES", "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=1000:glibc.malloc.top_pad=0x1000000:glibc.malloc.hugetlb=1")
         .output()?;
     print!("{}", String::from_utf8_lossy(&output.stdout));
     let report = fs::read(directory.join(REPORT_FILE));

@@ -10,10 +10,14 @@ use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Outcome, history};
 use crate::operations::catalog::BROKEN_RELEASE;
-use crate::projects::{self, PRIMARY, REPLICA, Service, servers};
+use crate::projects::{self, PRIMARY, REPLICA, STORE, Service, servers};
 
 fn is_deployment(action: &Action) -> bool {
     action.text.contains(" deploy ") && action.name != BROKEN_RELEASE
+}
+
+fn starts(action: &Action, service: Service) -> bool {
+    action.effects.has(Effect::Start) && action.effects.reaches(Effect::Start, service)
 }
 
 /// Whether a command may have had this effect on a service, which no later command has undone for certain.
@@ -34,9 +38,7 @@ fn lasts(
 pub(crate) fn may_be_down(service: Service) -> bool {
     let history = history();
     [Some(service), service.dependency()].into_iter().flatten().any(|service| {
-        let starts = |it: &Action| {
-            it.effects.has(Effect::Start) && it.effects.reaches(Effect::Start, service)
-        };
+        let starts = |action: &Action| starts(action, service);
         // A restore leaves a read replica stopped if that may be newer than its primary.
         let is_held_back = service == REPLICA && lasts(&history, Effect::SetBack, PRIMARY, starts);
         is_held_back
@@ -70,6 +72,15 @@ pub(crate) fn has_lost_master(volume: &VolumeStatus) -> bool {
     volume.state != VolumeState::Active && history().actions.iter().any(removes)
 }
 
+/// Whether a release may have to wait for ever: for a lost master, or for a member that an operator has stopped.
+pub(crate) fn may_hold_up_release(status: &Status) -> bool {
+    let is_stopped = |member: Service| {
+        let history = history();
+        lasts(&history, Effect::Stop, member, |action| starts(action, member))
+    };
+    status.volumes.iter().any(has_lost_master) || servers(STORE).any(is_stopped)
+}
+
 /// Whether the operators have left fewer than three nodes that can take work.
 fn is_short_of_nodes(status: &Status) -> bool {
     let usable = status.nodes.iter().filter(|node| {
@@ -96,9 +107,8 @@ pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
         | ProblemKind::NoPrimary => {
             is_broken || is_stopped || has_lost_master || is_short_of_nodes(status)
         }
-        ProblemKind::NoMaster | ProblemKind::ReleaseIncomplete | ProblemKind::PendingEdit => {
-            has_lost_master
-        }
+        ProblemKind::ReleaseIncomplete => may_hold_up_release(status),
+        ProblemKind::NoMaster | ProblemKind::PendingEdit => has_lost_master,
         ProblemKind::NoFailover
         | ProblemKind::ReplicaMissing
         | ProblemKind::ImageCopies

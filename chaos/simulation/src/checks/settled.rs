@@ -64,7 +64,7 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
         is_true(&report.status).map_err(|why| format!("on {}: {why}", machine.name))?;
         if let Some(problem) =
             report.problems.iter().find(|problem| problem.kind == ProblemKind::ReleaseIncomplete)
-            && !report.status.volumes.iter().any(expected::has_lost_master)
+            && !expected::may_hold_up_release(&report.status)
         {
             return Err(problem.entry.text.clone());
         }

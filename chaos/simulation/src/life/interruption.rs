@@ -5,6 +5,7 @@ use std::time::Duration;
 use flocker_replicate::Backend as _;
 use tokio::time::sleep;
 
+use crate::checks::settled;
 use crate::cluster::{self, within};
 use crate::effects::Effect;
 use crate::faults::{AGENT_CRASH, FULL_DISK, Fault, ISOLATION, POWER_LOSS, STALLED_REPLICATION};
@@ -17,6 +18,8 @@ use crate::scenario::SETTLE_LIMIT;
 
 use super::application;
 
+/// An agent that has just started waits for its peers before it updates services.
+const RESUMPTION: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// What has come of a command.
@@ -116,7 +119,8 @@ fn choose_fault() -> Fault {
 
 /// Waits for the cluster, and follows the advice of the error, and then that of status.
 async fn recover(command: &Command, ending: Ending) -> Ending {
-    within(SETTLE_LIMIT / 3, crate::checks::settled::is_quiet).await.ok();
+    sleep(RESUMPTION).await;
+    within(SETTLE_LIMIT / 3, settled::is_quiet).await.ok();
     let mut reports = Vec::new();
     if let Some(next) = operator::next_after(command, &ending.report) {
         reports.push(operator::obey(next).await);
