@@ -20,7 +20,7 @@ pub mod schedule;
 use crate::annotations::UNHEALTHY;
 use crate::instance::limits;
 use crate::spec_hash::{self, add_fields};
-use crate::view::networks_of;
+use crate::view::{memoized_for, networks_of};
 use crate::{docker_stops, isolation, mirrors};
 
 /// Where a service stands in its lifecycle.
@@ -48,6 +48,14 @@ pub fn revision(service: &ServiceSpec) -> u64 {
     number_of(&hasher.finalize())
 }
 
+/// The same as [`revision`], and cheaper for a definition that the map has.
+pub(crate) fn revision_in(view: &MapView, service: &ServiceSpec) -> u64 {
+    #[derive(PartialEq, Eq, Hash)]
+    struct Revision;
+
+    memoized_for(view, service, Revision, || revision(service))
+}
+
 /// The policy in force. A service with several instances is always restarted.
 pub fn policy(service: &ServiceSpec) -> RestartPolicy {
     if service.instances > 1 { RestartPolicy::Always } else { service.options().restart }
@@ -71,7 +79,7 @@ pub fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
     {
         return Phase::Active;
     }
-    let (own, revision) = (progress(view, service.id), revision(service));
+    let (own, revision) = (progress(view, service.id), revision_in(view, service));
     // Turns order the updates of members. If a sick one waited for a sibling, each would wait for the other.
     // A new member starts before their updates, so it needs only a sibling's previous revision.
     let is_update = own.fallback.as_ref().is_some_and(|(of, _)| *of == revision);
@@ -113,7 +121,8 @@ fn worked_before_update(view: &MapView, service: ServiceId) -> bool {
 /// The definition that is to run in place of a service whose update waits, if one is.
 pub fn fallback(view: &MapView, service: &ServiceSpec) -> Option<ServiceSpec> {
     let (of, before) = view.progress(&service.id)?.spec.fallback.as_ref()?;
-    let waits = *of == revision(service) && matches!(phase(view, service), Phase::Waiting(_));
+    let waits =
+        *of == revision_in(view, service) && matches!(phase(view, service), Phase::Waiting(_));
     let (name, stopped, instances) = (service.name.clone(), service.stopped, service.instances);
     waits.then(|| ServiceSpec { name, stopped, instances, ..(**before).clone() })
 }
@@ -166,13 +175,13 @@ pub fn named<'a>(view: &'a MapView, name: &Name) -> Vec<&'a ServiceSpec> {
 
 /// Whether the service's current revision used up its health check's retries before it was healthy.
 pub fn is_unhealthy(view: &MapView, service: &ServiceSpec) -> bool {
-    UNHEALTHY.readable(view, &service.id) == Some(revision(service).to_le_bytes())
+    UNHEALTHY.readable(view, &service.id) == Some(revision_in(view, service).to_le_bytes())
 }
 
 /// An optional dependency is waited for only until it has failed.
 fn is_met(view: &MapView, dependency: &Dependency, is_optional: bool) -> bool {
     let reached = |service: &&ServiceSpec| {
-        let (known, revision) = (progress(view, service.id), revision(service));
+        let (known, revision) = (progress(view, service.id), revision_in(view, service));
         let has_failed = || {
             service.stopped
                 || known.exited.is_some_and(|(exited, _)| exited == revision)

@@ -7,15 +7,22 @@ use flocker_model::ServiceSpec;
 use flocker_placement::instances::number_of;
 use flocker_plan::model;
 
+use crate::view::memoized_for;
+
 /// This agent's.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What the service is wanted as now.
 pub fn spec_hash(view: &MapView, service: &ServiceSpec) -> WantedAs {
-    let mut hasher = blake3::Hasher::new();
-    add_fields(&mut hasher, service, &[]);
-    add_isolation(&mut hasher, view, service);
-    let (definition, secrets) = (number_of(&hasher.finalize()), revision(view, service));
+    #[derive(PartialEq, Eq, Hash)]
+    struct SpecHash;
+
+    let (definition, secrets) = memoized_for(view, service, SpecHash, || {
+        let mut hasher = blake3::Hasher::new();
+        add_fields(&mut hasher, service, &[]);
+        add_isolation(&mut hasher, view, service);
+        (number_of(&hasher.finalize()), revision(view, service))
+    });
     WantedAs { definition, secrets, version: VERSION.to_owned() }
 }
 

@@ -12,7 +12,7 @@ use flocker_model::{
 use flocker_replicate::Guid;
 
 use crate::instance::ExitTerms;
-use crate::lifecycle::{self, Phase, revision};
+use crate::lifecycle::{self, Phase, revision, revision_in};
 use crate::{groups, saved_secrets};
 
 /// The revisions that are kept of one service, and how many of those keep their snapshot.
@@ -49,7 +49,7 @@ pub fn policy(view: &MapView, service: ServiceId) -> UpdatePolicy {
 pub fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pending<'a>> {
     let (update, outcome) = latest(&view.progress(&service.id)?.spec)?;
     if outcome == Some(None)
-        || update.revision != revision(service)
+        || update.revision != revision_in(view, service)
         || lifecycle::phase(view, service) == Phase::Exited(0)
         // The rollback of a secret leaves the definition as it is.
         || rolled_back(view, service).is_some()

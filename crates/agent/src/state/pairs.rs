@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flocker_base::VolumeId;
+use flocker_base::{ServiceId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::recognition::{Candidate, Survey};
@@ -52,9 +52,15 @@ impl<'a> Pair<'a> {
 
 /// The primary among members without a label, as release 0.3 deployed them.
 fn recognized(view: &MapView, members: &[&ServiceSpec]) -> Option<usize> {
-    let (all, own) = candidates(view, members)?;
-    let primary = Survey::of(&all).fixed_primary(&Vec::from_iter(own.keys().copied()))?;
-    own.get(&primary).copied()
+    #[derive(PartialEq, Eq, Hash)]
+    struct Members(Vec<ServiceId>);
+
+    // The members are the map's own definitions, so their ids stand for them.
+    view.memoized(Members(members.iter().map(|member| member.id).collect()), || {
+        let (all, own) = candidates(view, members)?;
+        let primary = Survey::of(&all).fixed_primary(&Vec::from_iter(own.keys().copied()))?;
+        own.get(&primary).copied()
+    })
 }
 
 /// Whether nothing seems to elect in this member's ensemble, whose primary may be any instance of a set.

@@ -8,7 +8,7 @@
 
 use std::collections::HashSet;
 
-use flocker_base::Name;
+use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
@@ -110,6 +110,17 @@ pub struct Shrink {
 impl Shrink {
     /// `None` also if there is no majority to keep.
     pub fn of(view: &MapView, member: &ServiceSpec) -> Option<Self> {
+        #[derive(PartialEq, Eq, Hash)]
+        struct Member(ServiceId);
+
+        if view.service(&member.id).is_some_and(|listed| listed.spec == *member) {
+            view.memoized(Member(member.id), || Self::read(view, member))
+        } else {
+            Self::read(view, member)
+        }
+    }
+
+    fn read(view: &MapView, member: &ServiceSpec) -> Option<Self> {
         let (target, _) = unfinished_release(view, member)?;
         let counts =
             |other: &ServiceSpec| are_siblings(member, other) && !ensembles::was_setup(view, other);
