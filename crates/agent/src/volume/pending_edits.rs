@@ -87,7 +87,7 @@ pub async fn amend_or_queue(
     }
     match make(cx, amendment) {
         Ok(()) => Ok(Outcome::Made),
-        Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
+        Err(NotMade::Refused(why)) => Err(refusal(why)),
         Err(NotMade::Later(why)) => Err(ApiError::internal(why)),
     }
 }
@@ -101,7 +101,7 @@ pub async fn amend(
     let before = cx.map_view();
     match send(cx, volume, &amendment, None).await {
         Ok(()) => Ok(Outcome::Made),
-        Err(NotMade::Refused(why)) => Err(ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)),
+        Err(NotMade::Refused(why)) => Err(refusal(why)),
         Err(NotMade::Later(why)) => {
             let number = starts::queue(cx, &before, amendment).map_err(|e| of_map(&e))?;
             tracing::info!(
@@ -121,11 +121,25 @@ pub async fn amend_now(
     volume: Option<VolumeId>,
     amendment: Amendment,
 ) -> Result<(), String> {
-    let made = match volume {
+    let made = amend_without_queue(cx, volume, amendment).await;
+    made.map_err(|(NotMade::Later(why) | NotMade::Refused(why))| why)
+}
+
+/// As [`amend_now`], for a caller that tells a refusal from a delay.
+pub async fn amend_without_queue(
+    cx: &Context,
+    volume: Option<VolumeId>,
+    amendment: Amendment,
+) -> Result<(), NotMade> {
+    match volume {
         Some(volume) => send(cx, volume, &amendment, None).await,
         None => make(cx, amendment),
-    };
-    made.map_err(|(NotMade::Later(why) | NotMade::Refused(why))| why)
+    }
+}
+
+/// The error of a command whose edit was refused.
+pub fn refusal(why: String) -> ApiError {
+    ApiError::new(ErrorCode::Busy, why).hint(SEE_FIRST)
 }
 
 /// Answers a node that asks this one, as the volume's master, to make an edit.

@@ -12,12 +12,12 @@ use flocker_agent::context::error::of_map;
 use flocker_agent::context::lookup::{find_service, require_member};
 use flocker_agent::service::gate;
 use flocker_agent::service::updates::failure;
-use flocker_agent::volume::pending_edits::{self, waits};
+use flocker_agent::volume::pending_edits::{self, NotMade, waits};
 use flocker_api::{
     ApiError, ErrorCode, FieldChange, Progress, RevisionEntry, RevisionList, RollbackRequest,
     ServiceChanged,
 };
-use flocker_base::{Name, WallTime};
+use flocker_base::{Name, VolumeId, WallTime};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{
     Revision, SecretSpec, ServiceProgress, ServiceSpec, UpdateOutcome, UpdatePolicy,
@@ -233,7 +233,7 @@ pub async fn rollback(
     let first = ServiceSpec { stopped: stopped || data.is_some(), ..wanted.clone() };
     let secrets = secret_updates::prepare(cx, secrets, vec![(&service, &first)]).await;
     if let Some(data) = &data {
-        change(cx, &first).await?;
+        stop_as(cx, &first).await?;
         let restored = async {
             rollout::wait(cx, &[first], ROLLBACK_TIMEOUT, progress).await?;
             secrets.write(cx)?;
@@ -264,14 +264,38 @@ fn after_change(done: &str, error: ApiError) -> ApiError {
     error
 }
 
-async fn change(cx: &Context, wanted: &ServiceSpec) -> Result<(), ApiError> {
-    let (view, name) = (cx.map_view(), &wanted.name);
+/// The edit that gives a service this definition, and the volume whose master makes it.
+fn amendment_to(
+    view: &MapView,
+    wanted: &ServiceSpec,
+) -> Result<(Option<VolumeId>, Amendment), ApiError> {
     let listed = view
         .service(&wanted.id)
-        .ok_or_else(|| ApiError::not_found(format!("{name} no longer exists")))?;
-    let amendment = Amendment::to(listed, wanted);
-    let outcome = pending_edits::amend_service(cx, &listed.spec, amendment).await?;
-    if let Some(text) = waits(outcome, &format!("service {name}")) {
+        .ok_or_else(|| ApiError::not_found(format!("{} no longer exists", wanted.name)))?;
+    Ok((listed.volume_id(), Amendment::to(listed, wanted)))
+}
+
+/// Gives a service a stopped definition. The edit is not queued, because it would stop the service after
+/// the rollback has given up, and nothing would restore the data or start the service again.
+async fn stop_as(cx: &Context, stopped: &ServiceSpec) -> Result<(), ApiError> {
+    let (volume, amendment) = amendment_to(&cx.map_view(), stopped)?;
+    pending_edits::amend_without_queue(cx, volume, amendment).await.map_err(
+        |error| match error {
+            NotMade::Refused(why) => pending_edits::refusal(why),
+            NotMade::Later(why) => {
+                let text = format!("service {} cannot be stopped now: {why}", stopped.name);
+                ApiError::new(ErrorCode::TimedOut, text).hint("repeat the rollback")
+            }
+        },
+    )?;
+    cx.until_map(|map| map.service(&stopped.id).is_none_or(|it| it.spec == *stopped)).await;
+    Ok(())
+}
+
+async fn change(cx: &Context, wanted: &ServiceSpec) -> Result<(), ApiError> {
+    let (volume, amendment) = amendment_to(&cx.map_view(), wanted)?;
+    let outcome = pending_edits::amend_or_queue(cx, volume, amendment).await?;
+    if let Some(text) = waits(outcome, &format!("service {}", wanted.name)) {
         return Err(ApiError::new(ErrorCode::TimedOut, text));
     }
     cx.until_map(|map| map.service(&wanted.id).is_none_or(|it| it.spec == *wanted)).await;

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
-    ApiError, Operations as _, RollbackRequest, ServiceRequest, ServiceState, VolumeReply,
-    VolumeRequest,
+    ApiError, ErrorCode, Operations as _, RollbackRequest, ServiceRequest, ServiceState,
+    VolumeReply, VolumeRequest,
 };
 use crate::engine::Instance;
 use crate::engine::fake::NO_SUCH_PROGRAM;
@@ -142,6 +142,22 @@ async fn a_rollback_takes_the_data_back_only_on_request() {
     roll_back(&cluster, Some(1), true).await.expect("rolls back with the data");
     assert_eq!(state(), ("v1".to_owned(), "1".to_owned()));
     cluster.until_state("app", ServiceState::Running).await;
+}
+
+#[tokio::test]
+async fn a_rollback_with_data_that_has_given_up_does_not_stop_the_service_later() {
+    let cluster = deployed(STATEFUL).await;
+    let (master, first) = cluster.running("app").await;
+    master.write(first.volume, "schema", "1");
+    cluster.up(&file(STATEFUL, "v2", NONE)).await;
+    cluster.settle().await;
+    master.fill_disk();
+
+    let other = cluster.nodes.iter().find(|node| node.cx.me != master.cx.me).expect("a node");
+    let request = RollbackRequest { service: name("app"), to: None, data: true };
+    let error = other.api.rollback(request, mpsc::channel(1).0).await.expect_err("it gives up");
+    assert_eq!(error.code, ErrorCode::TimedOut, "{error}");
+    assert_eq!(other.cx.map_view().pending().count(), 0, "{error}");
 }
 
 #[tokio::test]
