@@ -175,7 +175,8 @@ fn failing(cx: &Context) -> (BTreeMap<ServiceId, String>, BTreeSet<ServiceId>) {
                 !serving.contains(&service) && (is_recent || cx.services.stateless.wants(service));
             (is_down, count.serving < spec.instances && count.others > 0)
         };
-        if is_down && !cx.events.has_unresolved_failure(service) {
+        // A failure from which the service has recovered explains neither an outage nor a restart that waits.
+        if !cx.events.has_unresolved_failure(service) {
             None
         } else if is_outdated && is_recent {
             Some(Trouble::Update)

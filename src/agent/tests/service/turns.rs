@@ -104,6 +104,26 @@ async fn status_names_an_update_that_waits_for_a_stopped_member() {
     assert_eq!(stalled.entry.command.as_deref(), Some("flocker service start /db-3"));
 }
 
+#[tokio::test]
+async fn a_failure_that_has_passed_does_not_explain_a_restart_that_waits() {
+    let cluster = deployed().await;
+    let (node, first) = cluster.running("db-1").await;
+    node.engine.crash(first.service);
+    let has_failed = async || node.cx.events.failures_of(first.service).pop();
+    eventually("the crash is noted", has_failed).await;
+    cluster.settle().await;
+    let stop = ServiceRequest::Stop { service: node.service("db-3").name };
+    node.api.service(stop, tokio::sync::mpsc::channel(64).0).await.unwrap();
+    cluster.converge().await;
+
+    node.cx.services.readiness.restart(first.service);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(!node.cx.is_current(&node.service("db-1")), "it waits for the stopped member");
+    let problems = node.api.status_report().await.unwrap().problems;
+    let is_stalled = problems.iter().any(|problem| problem.kind == ProblemKind::UpdateStalled);
+    assert!(!is_stalled, "{problems:?}");
+}
+
 /// The members `a`, `b` and so on, with these commands. Each depends on `a`.
 fn chain(commands: &[&str]) -> String {
     let member = |(name, command)| {
