@@ -8,11 +8,12 @@ use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ServiceSpec};
 use flocker_manifest::recognition::needs_majority;
+use flocker_placement::moves::Cluster;
 use flocker_plan::model::Decode as _;
 use flocker_records::{ensembles, updates};
 
 use crate::context::Context;
-use crate::context::placement::master_of;
+use crate::context::placement::{self, master_of};
 use crate::state::pairs::{Pair, is_unelected};
 
 pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding>) {
@@ -159,33 +160,51 @@ fn risk(
         .filter(|it| !it.removed && !it.witness)
         .filter_map(|it| zone_of(it.store))
         .collect();
-    let mut counts = BTreeMap::<_, usize>::new();
+    let mut domains = BTreeMap::<_, Vec<StoreId>>::new();
     for &node in &up {
-        let domains = zone_of(node)
+        let own = zone_of(node)
             .filter(|_| zones.len() >= 3)
             .into_iter()
             .chain([format!("node {}", cx.name_of(node))]);
-        domains.for_each(|it| *counts.entry(it).or_default() += 1);
+        own.for_each(|it| domains.entry(it).or_default().push(node));
     }
-    let (domain, there) = counts.into_iter().find(|(_, there)| count - there < needed)?;
+    let (domain, there) = domains.into_iter().find(|(_, there)| count - there.len() < needed)?;
     let text = format!(
         "the loss of {domain} would leave {name} with {} of its {size} members",
-        count - there
+        count - there.len()
     );
-    let command = (there > 1).then(|| how_to_spread(cx, status, &up));
+    let command = if there.len() > 1 { how_to_spread(cx, all, &there) } else { None };
     Some(Finding::warning(id, text).transient().command(command))
 }
 
-/// A rebalancing moves no member to a cordoned or drained node.
-pub fn how_to_spread(cx: &Context, status: &Status, occupied: &[StoreId]) -> String {
-    let usable = status.nodes.iter().filter(|node| {
-        !node.witness && node.availability != Availability::Retired && cx.is_live(node.store)
-    });
-    let free = usable.filter(|node| !occupied.contains(&node.store));
-    match free.max_by_key(|node| node.availability.is_active()) {
-        Some(node) if !node.availability.is_active() => {
-            format!("flocker node undrain {}", node.name)
-        }
-        _ => "flocker rebalance".to_owned(),
+/// The command that helps to move one of these members away from the crowded nodes, if there is one.
+pub(super) fn how_to_spread(
+    cx: &Context,
+    members: &[&ServiceSpec],
+    crowded: &[StoreId],
+) -> Option<String> {
+    let is_own = |volume| members.iter().any(|member| member.volume_id() == Some(volume));
+    let mut cluster = placement::cluster(cx, is_own);
+    cluster.units.retain(|unit| is_own(unit.volume));
+    spreading_command(&cluster, crowded)
+}
+
+/// Plans a rebalancing, and then one for each node that could be undrained first. A node that is drained for
+/// removal is meant to leave.
+fn spreading_command(cluster: &Cluster, crowded: &[StoreId]) -> Option<String> {
+    let spreads = |mut cluster: Cluster| {
+        let moves = cluster.level();
+        moves.iter().any(|step| crowded.contains(&step.from) && !crowded.contains(&step.to))
+    };
+    if spreads(cluster.clone()) {
+        return Some("flocker rebalance".to_owned());
     }
+    let mut marked = cluster.hosts.iter().enumerate().filter(|(_, host)| {
+        matches!(host.availability, Availability::Cordoned | Availability::Drained)
+    });
+    marked.find_map(|(index, host)| {
+        let mut undrained = cluster.clone();
+        undrained.hosts[index].availability = Availability::Active;
+        spreads(undrained).then(|| format!("flocker node undrain {}", host.name))
+    })
 }

@@ -6,6 +6,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Failover, ServiceSpec};
 use flocker_records::ensembles;
 
+use super::ensembles::how_to_spread;
 use crate::context::Context;
 use crate::context::placement::master_of;
 use crate::state::pairs::{Pair, UNFINISHED, is_promoted, kept_snapshots};
@@ -104,12 +105,12 @@ pub(super) fn risk(cx: &Context, view: &MapView, pair: &Pair<'_>) -> Option<Find
     let mut running = pair.replicas.iter().filter(|replica| !replica.stopped);
     let is_crowded = running.clone().any(|replica| node_of(replica) == Some(node));
     running.all(|replica| node_of(replica) == Some(node)).then(|| {
+        let members = ensembles::siblings(view, pair.primary);
+        let command = if is_crowded { how_to_spread(cx, &members, &[node]) } else { None };
         let node = cx.name_of(node);
         let text = format!(
             "the loss of node {node} would take fixed primary {name}, and leave no read replica"
         );
-        Finding::warning(Kind::MemberMajority.of_service(name), text)
-            .transient()
-            .command(is_crowded.then(|| "flocker rebalance".to_owned()))
+        Finding::warning(Kind::MemberMajority.of_service(name), text).transient().command(command)
     })
 }

@@ -1,28 +1,47 @@
 //! Tests of `flocker_agent::diagnosis::ensembles` on whole agents.
 
-use flocker_agent::diagnosis::ensembles::how_to_spread;
 use flocker_documents::finding::Kind;
+use flocker_gossip::map::{Edit, NodeChange};
 
-use crate::agent::wiring::testing::TestCluster;
+use crate::agent::wiring::testing::{TestCluster, TestNode};
 use crate::api::{Availability, Operations as _, ServiceState};
 
+const MEMBER: &str = "{image: db, expose: [1], volumes: [/data], x-flocker: {member-of: db}}";
+
+async fn advice(node: &TestNode) -> Option<String> {
+    let problems = node.api.status_report().await.unwrap().problems;
+    let risk = problems.into_iter().find(|problem| problem.kind == Kind::MemberMajority);
+    risk.expect("one failure can take the majority").entry.command
+}
+
 #[tokio::test]
-async fn a_drained_node_is_to_be_undrained_if_no_other_can_take_a_member() {
-    let cluster = TestCluster::start(3).await;
-    let node = &cluster.nodes[0];
-    let mut status = node.api.status().await.unwrap();
-    status.nodes.sort_by_key(|own| !own.is_self);
-    status.nodes[0].availability = Availability::Drained;
-    let others = [status.nodes[1].store, status.nodes[2].store];
-    assert_eq!(how_to_spread(&node.cx, &status, &others), "flocker node undrain node-1");
-    assert_eq!(how_to_spread(&node.cx, &status, &others[..1]), "flocker rebalance");
+async fn a_command_is_advised_only_if_it_spreads_the_members() {
+    let primary = MEMBER.replace("member-of: db", "member-of: db, fixed-primary: true");
+    let ensemble = format!("services: {{a: {MEMBER}, b: {MEMBER}, c: {MEMBER}}}");
+    let pair = format!("services: {{a: {primary}, b: {MEMBER}}}");
+    for file in [ensemble, pair] {
+        let cluster = TestCluster::with_containers(2).await;
+        let (node, spare) = (&cluster.nodes[0], cluster.nodes[1].cx.me);
+        let mark = async |availability| {
+            let change = NodeChange::Availability(availability);
+            node.cx.map.edit([Edit::ChangeNode(spare, change)]).unwrap();
+            cluster.converge().await;
+        };
+        mark(Availability::Cordoned).await;
+        cluster.up(&file).await;
+        cluster.settle().await;
+        assert_eq!(advice(node).await.as_deref(), Some("flocker node undrain node-2"), "{file}");
+        mark(Availability::Retired).await;
+        assert_eq!(advice(node).await, None, "{file}");
+        mark(Availability::Active).await;
+        assert_eq!(advice(node).await.as_deref(), Some("flocker rebalance"), "{file}");
+    }
 }
 
 #[tokio::test]
 async fn members_count_as_down_when_their_node_is_and_not_when_its_report_is_late() {
     let cluster = TestCluster::with_containers(3).await;
-    let member = "{image: db, expose: [1], volumes: [/data], x-flocker: {member-of: db}}";
-    cluster.up(&format!("services: {{a: {member}, b: {member}, c: {member}}}")).await;
+    cluster.up(&format!("services: {{a: {MEMBER}, b: {MEMBER}, c: {MEMBER}}}")).await;
     cluster.settle().await;
     for service in ["a", "b", "c"] {
         cluster.until_state(service, ServiceState::Running).await;
