@@ -102,6 +102,14 @@ impl History {
         (start <= now).then_some(Step::Run(due))
     }
 
+    /// Counts from now on, by this schedule. A time that a wrong clock has run early stays done, unless
+    /// the job gives up waiting for it.
+    pub fn reset(&mut self, schedule: Option<String>, now: WallTime) {
+        let last = self.runs.first().filter(|_| !self.was_ahead(now));
+        self.through = last.map_or(now, |run| run.scheduled.min(self.through).max(now));
+        self.schedule = schedule;
+    }
+
     pub fn begin(&mut self, scheduled: WallTime, now: WallTime, node: Name) {
         let merged = now > scheduled + CATCH_UP
             && self.next_after(scheduled).is_some_and(|next| next <= now);
@@ -122,7 +130,7 @@ pub fn job(view: &MapView, service: &ServiceSpec, now: WallTime) -> Option<Job> 
     let schedule = service.options().policy().schedule?;
     let mut history = History::of(view, service.id);
     if history.schedule != of(view, service) {
-        (history.schedule, history.through) = (of(view, service), now);
+        history.reset(of(view, service), now);
     }
     let next =
         history.next_after(history.through).filter(|_| History::is_readable(view, service.id));
@@ -170,6 +178,15 @@ mod tests {
     }
 
     #[test]
+    fn a_stop_and_a_start_do_not_repeat_a_time_that_a_wrong_clock_has_run_early() {
+        let mut history = History { schedule: MINUTELY.map(str::to_owned), ..History::default() };
+        assert_eq!(run_due(&mut history, 150, false), [60, 120]);
+        history.reset(None, WallTime::from_millis(70_000));
+        history.reset(MINUTELY.map(str::to_owned), WallTime::from_millis(80_000));
+        assert_eq!(run_due(&mut history, 180, false), [180]);
+    }
+
+    #[test]
     fn a_job_resumes_after_its_clock_was_ahead_and_repeats_nothing_while_it_is_behind() {
         let mut history = History { schedule: MINUTELY.map(str::to_owned), ..History::default() };
         assert_eq!(run_due(&mut history, 7_210, false), [60]);
@@ -180,5 +197,9 @@ mod tests {
             |second: u64| history.step(MINUTELY, WallTime::from_millis(second * 1000), false);
         assert_eq!(step(1_200), Some(Step::Reset));
         assert_eq!(step(7_300), None);
+        for _ in 0..2 {
+            history.reset(MINUTELY.map(str::to_owned), WallTime::from_millis(1_200_000));
+        }
+        assert_eq!(run_due(&mut history, 1_260, false), [1_260]);
     }
 }

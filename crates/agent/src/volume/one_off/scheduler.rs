@@ -102,8 +102,7 @@ async fn execute(slot: &Slot, mut history: History, step: Step) -> Result<(), Ap
     }
     let outcome = match step {
         Step::Reset => {
-            history.schedule = schedule::of(&cx.map_view(), &slot.service);
-            history.through = cx.clock.wall();
+            history.reset(schedule::of(&cx.map_view(), &slot.service), cx.clock.wall());
             return store(slot, &mut history).await;
         }
         Step::Finish if is_running => Some(slot.exit_code(exits).await),
