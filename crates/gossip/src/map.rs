@@ -77,8 +77,15 @@ use crate::model::Placement;
 pub use self::free_space as room;
 
 /// Largest record that an edit may make, in bytes: some such edits of one record on many sides
-/// of a partition still fit into [`encoding::MAX_RECORD`] together.
+/// of a partition still fit into [`encoding::MAX_RECORD`] together. Of a service, volume
+/// or project only the values count, and a service's progress has a higher limit.
 pub const MAX_EDITED: usize = 32 * 1024;
+
+/// The limit for a record of this kind. A service's progress holds the definition that runs while an update
+/// waits, as JSON of up to twice [`MAX_EDITED`], together with the service's earlier revisions.
+fn max_edited(kind: Kind) -> usize {
+    if kind == Kind::PROGRESS { 3 * MAX_EDITED } else { MAX_EDITED }
+}
 
 /// What became of a peer's records.
 #[derive(Debug, Default)]

@@ -8,12 +8,13 @@ use super::encoding::{self, DecodeError};
 use super::key::{Kind, RecordKey};
 use super::pending::{LAST_NUMBER, Pending};
 use super::quarantine::{ATTENDANCE, Attendance, Kept, Known};
-use super::record::{Found, Record};
+use super::record::{Found, Intent, Record};
+use super::register::Register;
 use super::stamp::HybridClock;
 use super::store::{Side, Tables, Totals};
 use super::tree::{self, Hash};
 use super::view::MapView;
-use super::{MAX_EDITED, MapError, typed};
+use super::{MapError, max_edited, typed};
 use crate::model::VolumeSpec;
 
 pub(super) struct Draft<'t> {
@@ -246,10 +247,23 @@ pub(super) fn fit(key: &RecordKey, record: &Record) -> Result<Vec<u8>, MapError>
     if RecordKey::from_bytes(key.as_bytes()).is_none() {
         return Err(MapError::KeyTooLong { length: key.as_bytes().len() });
     }
-    if bytes.len() > MAX_EDITED {
-        return Err(MapError::TooLarge { key: key.clone(), size: bytes.len() });
+    let size = match (key.kind(), record) {
+        (Kind::SERVICE | Kind::VOLUME | Kind::PROJECT, Record::Intent(intent)) => {
+            size_of_values(intent)
+        }
+        _ => bytes.len(),
+    };
+    if size > max_edited(key.kind()) {
+        return Err(MapError::TooLarge { key: key.clone(), size });
     }
     Ok(bytes)
+}
+
+/// The size of a definition without its clocks. They grow with each node that edits a field, so a deployment
+/// could not tell in advance whether the whole record fits.
+fn size_of_values(intent: &Intent) -> usize {
+    let registers = intent.fields().into_iter().flat_map(|fields| fields.values());
+    registers.flat_map(Register::siblings).map(|sibling| sibling.bytes.len()).sum()
 }
 
 /// A record that a person lets out of quarantine, written anew by this store so that no other

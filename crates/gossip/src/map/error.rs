@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use flocker_base::{Name, VolumeId};
 
-use super::MAX_EDITED;
 use super::key::RecordKey;
+use super::max_edited;
 
 /// What can go wrong with the map.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub enum MapError {
     #[error("an earlier write of the placement map to disk failed; restart this node")]
     Stopped,
     /// The edit is too large.
-    #[error("{key} would be {size} bytes; the limit is {MAX_EDITED}")]
+    #[error("{key} would be {size} bytes; the limit is {}", max_edited(key.kind()))]
     TooLarge {
         /// The record.
         key: RecordKey,

@@ -22,8 +22,10 @@ use flocker_records::{lifecycle, projects, updates};
 use flocker_routes_core::sites::Sites;
 use serde::{Deserialize, Serialize};
 
-/// It leaves room for the stamps of a record's fields.
+/// It leaves room for what later edits add to a record, such as a higher count of restarts.
 const MAX_RECORD_BYTES: usize = MAX_EDITED - 256;
+/// While an update waits, a service's progress holds its definition as JSON, which escapes can make much longer.
+const MAX_JSON_BYTES: usize = 2 * MAX_EDITED;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definitions {
@@ -267,17 +269,24 @@ impl Definitions {
     pub(super) fn check_sizes(&self) -> Result<(), ApiError> {
         check_size("project", &self.project.name, &self.project)?;
         self.volumes.values().try_for_each(|spec| check_size("volume", &spec.name, spec))?;
-        self.specs().try_for_each(|spec| check_size("service", &spec.name, spec))
+        self.specs().try_for_each(|spec| {
+            check_size("service", &spec.name, spec)?;
+            let size = serde_json::to_vec(spec).map_or(usize::MAX, |json| json.len());
+            check_limit("service", &spec.name, size, MAX_JSON_BYTES)
+        })
     }
 }
 
 fn check_size(kind: &str, name: &Name, record: &impl Typed) -> Result<(), ApiError> {
-    let size: usize = record.fields().values().map(Vec::len).sum();
-    if size <= MAX_RECORD_BYTES {
+    let size = record.fields().values().map(Vec::len).sum();
+    check_limit(kind, name, size, MAX_RECORD_BYTES)
+}
+
+fn check_limit(kind: &str, name: &Name, size: usize, limit: usize) -> Result<(), ApiError> {
+    if size <= limit {
         return Ok(());
     }
-    let text = format!(
-        "the definition of {kind} {name} is too large: {size} bytes, of at most {MAX_RECORD_BYTES}"
-    );
+    let text =
+        format!("the definition of {kind} {name} is too large: {size} bytes, of at most {limit}");
     Err(ApiError::new(ErrorCode::BadManifest, text).hint("move large values into files"))
 }

@@ -266,6 +266,54 @@ async fn a_large_release_counts_only_when_it_is_whole() {
     assert_eq!(flocker_releases_core::running(&node.cx.map_view(), &name("test")), Some(1));
 }
 
+/// The service `web`, which depends on another and has a value of this length.
+fn large_file(version: u8, length: usize) -> String {
+    let value = "x".repeat(length);
+    format!(
+        "services: {{cache: {{image: app, expose: [1]}}, web: {{image: 'app:{version}', \
+         expose: [1], depends_on: [cache], environment: {{V: {value}}}}}}}"
+    )
+}
+
+fn assert_is_applied(cluster: &TestCluster) {
+    let view = cluster.nodes[0].cx.map_view();
+    assert_eq!(flocker_releases_core::passes::unfinished(&view, &name("test")), None);
+}
+
+#[tokio::test]
+async fn the_largest_definition_that_is_accepted_is_applied() {
+    let cluster = TestCluster::with_containers(2).await;
+    let mut length = 32 << 10;
+    while let Err(error) = cluster.try_up(&large_file(1, length)).await {
+        assert_eq!(error.code, ErrorCode::BadManifest, "{error}");
+        length -= 64;
+    }
+    cluster.settle().await;
+    cluster.up(&large_file(2, length - 64)).await;
+    assert_is_applied(&cluster);
+    cluster.settle().await;
+}
+
+#[tokio::test]
+async fn a_large_service_with_a_dependency_can_be_updated() {
+    let cluster = TestCluster::with_containers(2).await;
+    for version in 1..=3 {
+        cluster.up(&large_file(version, 18 << 10)).await;
+        assert_is_applied(&cluster);
+        cluster.settle().await;
+    }
+}
+
+#[tokio::test]
+async fn a_definition_that_cannot_be_kept_during_its_update_is_refused() {
+    let cluster = TestCluster::with_containers(1).await;
+    let control_characters = format!("V: \"{}\"", "\\x01".repeat(20_000));
+    let error = cluster.try_up(&large_file(1, 1).replace("V: x", &control_characters)).await;
+    let error = error.expect_err("it is refused");
+    assert!(error.message.contains("too large"), "{error}");
+    assert_eq!(cluster.nodes[0].cx.map_view().services().count(), 0);
+}
+
 #[tokio::test]
 async fn a_project_without_releases_gets_a_first_one_and_its_history_is_bounded() {
     let cluster = start(1, &["web"]).await;
