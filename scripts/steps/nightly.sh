@@ -33,7 +33,13 @@ step_package() {
   rm -r "$work"
 }
 
-step_agents() { scripts/simulate --count 64; }
+# The release build has a slower simulation than scripts/simulate, but saves that script's own build.
+step_agents() {
+  need_release
+  "$target_dir/release/simulation" --count 64
+  "$target_dir/release/simulation" --model --count 100
+  "$target_dir/release/simulation" --planner --count 200
+}
 
 # The loopback tests whose deadlines hold for an optimised binary only, and the one that needs a browser.
 step_deadlines() {

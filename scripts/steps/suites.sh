@@ -48,7 +48,11 @@ step_simulate() {
   FLOCKER_LEASE_SEEDS="${FLOCKER_LEASE_SEEDS:-1000}" run "$filter" --run-ignored all --success-output immediate
 }
 
-step_agents_long() { scripts/simulate --count 1000 --coverage; }
+step_agents_long() {
+  scripts/simulate --count 1000 --coverage
+  scripts/simulate --model --count 2000 --coverage
+  scripts/simulate --planner --count 2000
+}
 
 # CI runs a few sequences of each kind.
 step_sequences() {

@@ -98,5 +98,7 @@ step_docker_essentials() {
 # The step `unit` runs the first seed.
 step_seeds() {
   need_tests
-  "$target_dir/debug/simulation" --seed 2 --count 4
+  "$target_dir/debug/simulation" --seed 2 --count 3
+  "$target_dir/debug/simulation" --model --count 6
+  "$target_dir/debug/simulation" --planner --count 10
 }

@@ -85,7 +85,10 @@ pub(crate) async fn run_and_follow(command: &Command) -> Report {
             && other.began <= to
     });
     match second.result() {
-        Err(_) if is_disturbed => history.excuse(Check::AdviceWorks),
+        // No flag makes up for the nodes that the operators have taken out.
+        Err(why) if is_disturbed || why.contains(" is drained") || why.contains(" is cordoned") => {
+            history.excuse(Check::AdviceWorks)
+        }
         outcome => {
             let advice = first.error().unwrap_or_default();
             let outcome = outcome.map_err(|why| format!("after the advice '{advice}', {why}"));

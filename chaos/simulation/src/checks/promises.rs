@@ -111,7 +111,7 @@ impl Watch {
             }
             Promise::Drained(node) => !cluster::machines()[node].has_address(),
             Promise::Ran => {
-                all.iter().any(|own| own.service.name == "task" && own.started >= began)
+                history().starts.iter().any(|(at, own)| own.name == "task" && *at >= began)
             }
         };
         if is_shown && dissenters.is_empty() {

@@ -175,7 +175,10 @@ fn is_rolled_back(service: Service) -> bool {
     let is_deployment = |text: &str| text.contains(" deploy ");
     let deployed = commands().filter(|it| it.outcome == Outcome::Done && is_deployment(&it.text));
     let since = deployed.map(|action| action.began).max().unwrap_or_default();
-    commands().any(|it| it.name.starts_with("rollback") && history.effective_until(it) >= since)
+    // A later return of the whole project can bring back a state in which it was rolled back.
+    let has_gone_back =
+        commands().any(|it| !is_deployment(&it.text) && history.effective_until(it) >= since);
+    has_gone_back && commands().any(|it| it.name.starts_with("rollback"))
 }
 
 /// A service may differ only if an operator has rolled it back, or if status names its failed or stalled update.

@@ -158,6 +158,12 @@ impl Expectation {
             let options = expectation.services.entry(name).or_insert(vec![None]);
             options.retain(|_| stays != Some(name));
             options.push(present.services.get(name).cloned());
+            // A waiting service stops at once if its volumes change.
+            let volumes = |services: &Services| services.get(name).map(|own| own.volumes.clone());
+            let is_waiting = file.defect == Some(Defect::FailingJob) && stays == Some(name);
+            if is_waiting && volumes(&present.services) != volumes(&file.services) {
+                options.push(None);
+            }
         }
         expectation.with_either_secret(&present.services, &file.services)
     }
