@@ -35,7 +35,7 @@ step_package() {
 
 # The release build has a slower simulation than scripts/simulate, but saves that script's own build.
 step_agents() {
-  need_release
+  build_release
   "$target_dir/release/simulation" --count 64
   "$target_dir/release/simulation" --model --count 100
   "$target_dir/release/simulation" --planner --count 200
