@@ -81,10 +81,10 @@ pub use self::free_space as room;
 /// or project only the values count, and a service's progress has a higher limit.
 pub const MAX_EDITED: usize = 32 * 1024;
 
-/// The limit for a record of this kind. A service's progress holds the definition that runs while an update
-/// waits, as JSON of up to twice [`MAX_EDITED`], together with the service's earlier revisions.
+/// The limit for a record of this kind. A service's progress holds its earlier revisions, and as JSON the
+/// definition that runs while an update waits. Three concurrent edits of it fit into [`encoding::MAX_RECORD`].
 fn max_edited(kind: Kind) -> usize {
-    if kind == Kind::PROGRESS { 3 * MAX_EDITED } else { MAX_EDITED }
+    if kind == Kind::PROGRESS { 80 * 1024 } else { MAX_EDITED }
 }
 
 /// What became of a peer's records.

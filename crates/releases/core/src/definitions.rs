@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 /// It leaves room for what later edits add to a record, such as a higher count of restarts.
 const MAX_RECORD_BYTES: usize = MAX_EDITED - 256;
 /// While an update waits, a service's progress holds its definition as JSON, which escapes can make much longer.
-const MAX_JSON_BYTES: usize = 2 * MAX_EDITED;
+const MAX_JSON_BYTES: usize = 56 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definitions {
@@ -271,6 +271,9 @@ impl Definitions {
         self.volumes.values().try_for_each(|spec| check_size("volume", &spec.name, spec))?;
         self.specs().try_for_each(|spec| {
             check_size("service", &spec.name, spec)?;
+            if spec.options().depends_on.is_empty() {
+                return Ok(());
+            }
             let size = serde_json::to_vec(spec).map_or(usize::MAX, |json| json.len());
             check_limit("service", &spec.name, size, MAX_JSON_BYTES)
         })

@@ -233,7 +233,7 @@ pub async fn rollback(
     let first = ServiceSpec { stopped: stopped || data.is_some(), ..wanted.clone() };
     let secrets = secret_updates::prepare(cx, secrets, vec![(&service, &first)]).await;
     if let Some(data) = &data {
-        stop_as(cx, &first).await?;
+        stop_as(cx, &first, revision.number).await?;
         let restored = async {
             rollout::wait(cx, &[first], ROLLBACK_TIMEOUT, progress).await?;
             secrets.write(cx)?;
@@ -277,14 +277,17 @@ fn amendment_to(
 
 /// Gives a service a stopped definition. The edit is not queued, because it would stop the service after
 /// the rollback has given up, and nothing would restore the data or start the service again.
-async fn stop_as(cx: &Context, stopped: &ServiceSpec) -> Result<(), ApiError> {
+async fn stop_as(cx: &Context, stopped: &ServiceSpec, revision: u32) -> Result<(), ApiError> {
     let (volume, amendment) = amendment_to(&cx.map_view(), stopped)?;
     pending_edits::amend_without_queue(cx, volume, amendment).await.map_err(
         |error| match error {
             NotMade::Refused(why) => pending_edits::refusal(why),
             NotMade::Later(why) => {
-                let text = format!("service {} cannot be stopped now: {why}", stopped.name);
-                ApiError::new(ErrorCode::TimedOut, text).hint("repeat the rollback")
+                let name = &stopped.name;
+                let text = format!("service {name} may not have been stopped: {why}");
+                ApiError::new(ErrorCode::TimedOut, text).hint(format!(
+                    "repeat the rollback with --to {revision}, then: flocker service start {name}"
+                ))
             }
         },
     )?;
