@@ -4,6 +4,8 @@ use crate::projects::{self, Service};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
+    /// Makes a release from a file.
+    Deploy,
     /// Runs another definition.
     Redefine,
     /// Removes services until they are deployed again.
@@ -15,9 +17,12 @@ pub(crate) enum Effect {
     Interrupt,
     /// Returns data to an earlier state.
     SetBack,
+    /// May replace data with other data, or with none.
+    Overwrite,
     /// Deletes volumes with their snapshots and branches.
     Delete,
     DropBranch,
+    RemoveNode,
     /// Declares nodes gone, which may still run.
     DeclareGone,
     /// Any fault.
@@ -29,14 +34,15 @@ pub(crate) enum Effect {
 }
 
 use Effect::{
-    DeclareGone, Delete, DropBranch, Interrupt, Redefine, SetBack, Start, Stop, Undefine,
+    DeclareGone, Delete, Deploy, DropBranch, Interrupt, Overwrite, Redefine, RemoveNode, SetBack,
+    Start, Stop, Undefine,
 };
 
 /// A command, the flags that it must have, and its effects. The first match counts.
 #[rustfmt::skip]
 const COMMANDS: &[(&str, &[&str], &[Effect])] = &[
     ("deploy", &["--check"], &[]),
-    ("deploy", &[], &[Redefine]),
+    ("deploy", &[], &[Deploy, Redefine]),
     ("down", &["--volumes"], &[Interrupt, Redefine, Undefine, Delete]),
     ("down", &[], &[Interrupt, Redefine, Undefine]),
     ("service rm", &[], &[Interrupt, Redefine, Undefine]),
@@ -49,15 +55,16 @@ const COMMANDS: &[(&str, &[&str], &[Effect])] = &[
     ("rollback", &["--data"], &[Redefine, SetBack]),
     ("rollback", &[], &[Redefine]),
     ("snapshot rollback", &[], &[SetBack]),
-    ("volume import", &[], &[SetBack]),
+    ("volume import", &[], &[SetBack, Overwrite]),
     ("volume branch drop", &[], &[DropBranch]),
     ("backup restore", &["--replace", "--no-start"], &[Interrupt, Redefine, SetBack, Stop]),
     ("backup restore", &["--replace"], &[Interrupt, Redefine, SetBack]),
-    ("volume promote", &["--force"], &[DeclareGone, SetBack]),
-    ("volume promote", &[], &[SetBack]),
+    ("volume promote", &["--force"], &[DeclareGone, SetBack, Overwrite]),
+    ("volume promote", &[], &[SetBack, Overwrite]),
     ("service replace", &["--from-replica"], &[Interrupt, SetBack]),
-    ("service replace", &[], &[SetBack]),
+    ("service replace", &[], &[SetBack, Overwrite]),
     ("node rm", &["--force"], &[DeclareGone]),
+    ("node rm", &[], &[RemoveNode]),
     ("recover", &["--dry-run"], &[]),
     ("recover", &[], &[DeclareGone]),
 ];
@@ -72,6 +79,8 @@ pub(crate) struct Effects {
     pub(crate) kinds: &'static [Effect],
     /// The one service or volume that it concerns.
     pub(crate) subject: Option<&'static str>,
+    /// The subject's project, if the command names it by its name in the cluster.
+    project: Option<&'static str>,
     /// The snapshot whose data it must give.
     pub(crate) snapshot: Option<String>,
     /// The machines that a fault hits, or that a command declares gone.
@@ -104,12 +113,21 @@ impl Effects {
                 _ => kinds,
             },
             subject,
+            project: operands
+                .first()
+                .filter(|_| !words.contains(&"-p"))
+                .and_then(|name| projects::project_of(name)),
             snapshot: operands
                 .get(1)
                 .filter(|_| *command == "snapshot rollback")
                 .map(|id| (*id).to_owned()),
             nodes: gone.split(',').filter_map(index).collect(),
         }
+    }
+
+    /// Those of a fault on one machine.
+    pub(crate) fn on(node: usize, kinds: &'static [Effect]) -> Self {
+        Self { kinds, nodes: vec![node], ..Self::default() }
     }
 
     pub(crate) fn has(&self, effect: Effect) -> bool {
@@ -119,6 +137,9 @@ impl Effects {
     /// Whether this effect can reach a service, or for an effect on data, its volume.
     pub(crate) fn reaches(&self, effect: Effect, service: Service) -> bool {
         let Some(subject) = self.subject else { return true };
+        if self.project.is_some_and(|project| project != service.project) {
+            return false;
+        }
         match effect {
             SetBack | Delete | DropBranch => {
                 projects::volume_of(subject) == projects::volume_of(service.name)
@@ -153,6 +174,15 @@ mod tests {
     #[test]
     fn dropping_a_branch_changes_no_live_data() {
         assert_eq!(Effects::of("volume branch drop copy-data before-1 --yes").kinds, [DropBranch]);
+    }
+
+    #[test]
+    fn a_name_in_the_cluster_belongs_to_one_project() {
+        let reaches = |volume| {
+            Effects::of(&format!("volume branch drop {volume} b")).reaches(DropBranch, WORKER)
+        };
+        assert!(reaches("app-volumes"));
+        assert!(!reaches("copy-app-volumes") && !reaches("data"));
     }
 
     #[test]

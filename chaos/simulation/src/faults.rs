@@ -96,7 +96,7 @@ pub(crate) const ALL: [Fault; 18] = [
         Box::new(move || set_loss(machine.address(), to, 0.0))
     }),
     fault("packet loss", |machine| cut(&[machine], &machines(), 0.2)),
-    fault("clock jump", |machine| {
+    mishap("clock jump", |machine| {
         let offset = pick([5, 90, 7200]) * if chance(0.7) { 1 } else { -1 };
         history().note("", &format!("  by {offset} s"));
         machine.host.set_clock_offset(offset * 1000);
@@ -207,7 +207,7 @@ impl Fault {
         let number = history().begin(
             self.name,
             "",
-            Effects { kinds: self.effects, nodes: vec![machine.index], ..Effects::default() },
+            Effects::on(machine.index, self.effects),
             format!("{}: FAULT {}", machine.name, self.name),
         );
         let heal = (self.inject)(machine);

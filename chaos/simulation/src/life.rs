@@ -3,7 +3,7 @@
 //! Clients write a row before each step, and nothing during one, so the model knows what every point must give.
 //! A sequence ends when the project has left the model.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -122,8 +122,6 @@ struct Life {
     revisions: BTreeMap<Name, Moment>,
     points: BTreeMap<String, Moment>,
     backup: Option<Moment>,
-    /// The volumes that were removed at some time.
-    deleted: BTreeSet<Name>,
     has_guest: bool,
 }
 
@@ -156,7 +154,6 @@ pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
         revisions: BTreeMap::new(),
         points: BTreeMap::new(),
         backup: None,
-        deleted: BTreeSet::new(),
         has_guest: false,
     };
     let seeds = Vec::from_iter((0..random::within(6..14)).map(|_| rand::random()));
@@ -320,6 +317,7 @@ impl Life {
 
     async fn verify_access(&mut self, context: &str) -> Result<(), Derailed> {
         let routes = self.routes().await?;
+        self.present.routes = routes.served();
         let outcome = self.site.verify(&routes, self.present.services.contains_key("site"));
         let outcome = outcome.map_err(|why| format!("{}: {why}{context}", self.step));
         history().judge(Check::AccessAsModelled, WIKI, outcome);

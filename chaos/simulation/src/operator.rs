@@ -130,8 +130,9 @@ impl Operator {
             advice.iter().any(|(problem, other)| problem.kind == *kind && other == line)
         };
         let has_worked = self.attempts.extract_if(.., |key, _| !is_given(key));
-        for _ in has_worked.filter(|((_, line), it)| !is_reading(line) && it.count <= MAX_ATTEMPTS)
-        {
+        for _ in has_worked.filter(|((_, line), it)| {
+            !is_reading(line) && it.count <= MAX_ATTEMPTS && it.error.is_none()
+        }) {
             history().hold(Check::AdviceWorks);
         }
         let mut pending = None;
@@ -171,9 +172,6 @@ impl Operator {
         let error =
             report.error().filter(|_| !line.contains("--dry-run") || !report.has_obstacles());
         let has_shown = is_reading(line) && error.is_none();
-        if has_shown {
-            history().hold(Check::AdviceWorks);
-        }
         self.attempts
             .insert(key, Attempts { count: count + 1, ended: flocker_simulator::now(), error });
         self.reports.push(report);

@@ -11,6 +11,7 @@ pub(crate) const SHOP: &str = "shop";
 pub(crate) const COPY: &str = "copy";
 pub(crate) const STORE: &str = "store";
 pub(crate) const PAIR: &str = "pair";
+pub(crate) const ALL: [&str; 4] = [SHOP, COPY, STORE, PAIR];
 pub(crate) const PRIMARY: Service = Service { project: PAIR, name: "primary" };
 pub(crate) const REPLICA: Service = Service { project: PAIR, name: "replica" };
 /// The image that the registry has.
@@ -116,14 +117,14 @@ impl Service {
             .filter(|_| matches!(self.name, "db" | "app" | "worker") || self.is_member())
     }
 
-    /// The service without which it does not start.
-    pub(crate) fn dependency(self) -> Option<Self> {
-        let name = match self.name {
-            "app" => "db",
-            "replica" => PRIMARY.name,
-            _ => return None,
+    /// It, and the service without which it does not start.
+    pub(crate) fn with_dependency(self) -> impl Iterator<Item = Self> {
+        let dependency = match self.name {
+            "app" => Some("db"),
+            "replica" => Some(PRIMARY.name),
+            _ => None,
         };
-        Some(Self { name, ..self })
+        std::iter::once(self).chain(dependency.map(|name| Self { name, ..self }))
     }
 }
 
@@ -153,9 +154,9 @@ pub(crate) fn volume_of(name: &str) -> Option<&'static str> {
     NAMES.iter().find(|(own, volume)| *own == name && !volume.is_empty()).map(|(_, volume)| *volume)
 }
 
-/// The name in the Compose file for one in the cluster, such as `/db` or `copy-db`.
+/// The name in the Compose file for one in the cluster, such as `/db` or `copy-db`. A group is named after a service.
 pub(crate) fn local_name(name: &str) -> Option<&'static str> {
-    let last = name.rsplit(['/', '-']).next()?;
+    let last = name.trim_end_matches("-volumes").rsplit(['/', '-']).next()?;
     NAMES.iter().map(|(own, _)| *own).find(|own| *own == last)
 }
 

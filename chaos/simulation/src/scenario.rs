@@ -63,6 +63,8 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     for project in plan.projects {
         settled::one_release(project).await;
     }
+    let nodes = verify_all(&status).await?;
+    members::verify_replaced(&nodes);
     if !is_whole || chance(0.2) {
         history().note("", "the next day");
         within(SETTLE_LIMIT, async || next_day::run(plan.projects).await).await?;
@@ -70,14 +72,22 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
         if !is_whole {
             return Err("a new deployment has not made the cluster whole".to_owned());
         }
+        verify_all(&status).await?;
     }
-    floating::is_settled().await?;
-    let nodes: Vec<_> = settled::members(&status).iter().map(|machine| machine.index).collect();
-    data::verify(&nodes);
-    members::verify_replaced(&nodes);
-    dns::verify().await;
     end(plan, &status).await;
     Ok(())
+}
+
+/// Judges the data, the floating address and the names. Returns the nodes that are still members.
+async fn verify_all(status: &Status) -> Result<Vec<usize>, String> {
+    let nodes: Vec<_> = settled::members(status).iter().map(|machine| machine.index).collect();
+    data::verify(&nodes);
+    // A drained node serves no address, and neither has an election without three nodes.
+    if !expected::is_short_of_nodes(status) {
+        floating::is_settled().await?;
+        dns::verify().await;
+    }
+    Ok(nodes)
 }
 
 async fn create_cluster(nodes: usize) -> Result<(), String> {

@@ -29,6 +29,8 @@ const LEASE: Duration = Duration::from_secs(4);
 enum Explanation {
     /// A failover has lost no more than it may.
     Failover,
+    /// A failover has lost more, which the outage of a third node explains if that had the volume's replica.
+    ThirdNode,
     /// The command with this number has given exactly the data that it names.
     Exact(usize),
     /// The command with this number has given some state from before it.
@@ -107,11 +109,12 @@ pub(crate) fn on_command(number: usize) {
     }
 }
 
-/// The start of the unbroken series of such faults that reaches up to this time, or else the time itself.
-pub(super) fn disturbed_since(history: &History, kind: Effect, mut time: Duration) -> Duration {
+/// The start of the unbroken series of outages on these nodes that reaches up to this time, or else the time itself.
+pub(super) fn disturbed_since(history: &History, nodes: &[usize], mut time: Duration) -> Duration {
     loop {
-        let faults = history.causes(kind, "", time.saturating_sub(RECOVERY), time);
-        match faults.map(|fault| fault.began).min() {
+        let outages = history.causes(Effect::Outage, "", time.saturating_sub(RECOVERY), time);
+        let own = outages.filter(|fault| fault.effects.nodes.iter().any(|it| nodes.contains(it)));
+        match own.map(|fault| fault.began).min() {
             Some(began) if began < time => time = began,
             _ => return time,
         }
@@ -155,7 +158,9 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
     let lost = ancestors(history, loss.last).take_while(|write| !kept.contains(write));
     let since = history.writes[lost.last().unwrap_or(loss.last)].at;
     let outages = || history.causes(Effect::Outage, "", last.at.saturating_sub(LEASE), next.at);
-    let lost_storage = outages().find(|fault| fault.effects.has(Effect::LoseStorage));
+    let lost_storage = outages().find(|fault| {
+        fault.effects.has(Effect::LoseStorage) && fault.effects.nodes.contains(&last.node)
+    });
     let has_failed_over = !last.service.is_member()
         && (last.epoch != next.epoch || lost_storage.is_some())
         && outages().next().is_some();
@@ -163,11 +168,16 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
     if let Some(exact @ Explanation::Exact(_)) = request {
         return Ok(exact);
     }
-    let is_recent = since + REPLICATION_LAG >= disturbed_since(history, Effect::Outage, last.at);
+    let is_failover = |nodes: &[usize]| {
+        has_failed_over && since + REPLICATION_LAG >= disturbed_since(history, nodes, last.at)
+    };
+    let all_nodes =
+        Vec::from_iter(history.actions.iter().flat_map(|action| action.effects.nodes.clone()));
     let is_gone = history.is_gone(last.node, next.at) || history.is_gone(next.node, next.at);
-    (has_failed_over && is_recent)
+    is_failover(&[last.node, next.node])
         .then_some(Explanation::Failover)
         .or(request)
+        .or(is_failover(&all_nodes).then_some(Explanation::ThirdNode))
         .or(is_gone.then_some(Explanation::GoneNode))
         .ok_or_else(|| {
             let kind = if last.service.is_member() { "the member " } else { "" };
@@ -198,8 +208,17 @@ fn request_for(
         })
     };
     let target = |number| history.targets.get(&(number, service));
-    let is_earlier = |action: &Action| {
-        next.previous.is_none_or(|found| history.writes[found].at <= action.ended)
+    // Its volume has had an empty state to return to only if a command has emptied it.
+    let was_emptied = |action: &Action| {
+        [Effect::Overwrite, Effect::Delete].into_iter().any(|effect| {
+            let mut commands =
+                history.causes(effect, service.project, Duration::ZERO, action.ended);
+            commands.any(|other| other.effects.reaches(Effect::SetBack, service))
+        })
+    };
+    let is_earlier = |action: &Action| match next.previous {
+        Some(found) => history.writes[found].at <= action.ended,
+        None => was_emptied(action),
     };
     // A deleted volume is replaced by another, even if a container that was starting has still written to it.
     let created =

@@ -42,7 +42,7 @@ pub(crate) fn on_update(node: usize, addresses: &str) {
     let is_cut_off = locked(&CONNECTED).get(node).is_some_and(|last| *last + IN_FLIGHT < now());
     let has_removed_others = node == cluster::first().index
         && history().actions.iter().any(|action| {
-            action.effects.has(Effect::DeclareGone) || action.text.contains("node rm")
+            action.effects.has(Effect::DeclareGone) || action.effects.has(Effect::RemoveNode)
         });
     if is_cut_off && has_removed_others && !addresses.is_empty() {
         history().excuse(Check::DnsFollowsHealth);

@@ -5,116 +5,176 @@ use std::time::Duration;
 use flocker::api::{
     Availability, Liveness, NodeStatus, Problem, ProblemKind, Status, VolumeState, VolumeStatus,
 };
+use flocker_base::Name;
 
 use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Outcome, history};
 use crate::operations::catalog::BROKEN_RELEASE;
-use crate::projects::{self, PRIMARY, REPLICA, STORE, Service, servers};
+use crate::projects::{self, PRIMARY, REPLICA, Service, servers};
 
-fn is_deployment(action: &Action) -> bool {
-    action.text.contains(" deploy ") && action.name != BROKEN_RELEASE
+fn is_good_deployment(action: &Action) -> bool {
+    action.effects.has(Effect::Deploy) && action.name != BROKEN_RELEASE
 }
 
 fn starts(action: &Action, service: Service) -> bool {
     action.effects.has(Effect::Start) && action.effects.reaches(Effect::Start, service)
 }
 
-/// Whether a command may have had this effect on a service, which no later command has undone for certain.
-fn lasts(
-    history: &History,
-    effect: Effect,
-    service: Service,
-    undoes: impl Fn(&Action) -> bool,
-) -> bool {
-    let undoing = history.actions.iter().filter(|action| {
-        action.outcome == Outcome::Done && action.project == service.project && undoes(action)
+/// When the last of these commands that has succeeded in a project began.
+fn last_success(history: &History, project: &str, is_meant: impl Fn(&Action) -> bool) -> Duration {
+    let successes = history.actions.iter().filter(|action| {
+        action.outcome == Outcome::Done && action.project == project && is_meant(action)
     });
-    let since = undoing.map(|action| action.began).max().unwrap_or_default();
+    successes.map(|action| action.began).max().unwrap_or_default()
+}
+
+/// Whether a command may have had this effect on a service, which no later command has undone for certain.
+fn lasts(effect: Effect, service: Service, undoes: impl Fn(&Action) -> bool) -> bool {
+    let history = history();
+    let since = last_success(&history, service.project, undoes);
     history.causes_on(effect, service, since).next().is_some()
 }
 
-/// Whether an operator may have stopped or removed this service, or the one that it waits for.
-pub(crate) fn may_be_down(service: Service) -> bool {
-    let history = history();
-    [Some(service), service.dependency()].into_iter().flatten().any(|service| {
-        let starts = |action: &Action| starts(action, service);
-        // A restore leaves a read replica stopped if that may be newer than its primary.
-        let is_held_back = service == REPLICA && lasts(&history, Effect::SetBack, PRIMARY, starts);
-        is_held_back
-            || lasts(&history, Effect::Stop, service, starts)
-            || lasts(&history, Effect::Undefine, service, is_deployment)
-    })
+fn may_be_stopped(service: Service) -> bool {
+    let starts = |action: &Action| starts(action, service);
+    // A restore leaves a read replica stopped if that may be newer than its primary.
+    lasts(Effect::Stop, service, starts)
+        || (service == REPLICA && lasts(Effect::SetBack, PRIMARY, starts))
 }
 
 /// Whether an operator may have removed this service, and not deployed it again.
 pub(crate) fn may_be_removed(service: Service) -> bool {
-    lasts(&history(), Effect::Undefine, service, is_deployment)
+    lasts(Effect::Undefine, service, is_good_deployment)
+}
+
+/// Whether an operator may have stopped or removed this service, or the one that it waits for.
+pub(crate) fn may_be_down(service: Service) -> bool {
+    service.with_dependency().any(|own| may_be_stopped(own) || may_be_removed(own))
+}
+
+/// Whether a project may have another release than that of its last good deployment.
+fn may_differ_from_deployment(history: &History, project: &str) -> bool {
+    let since = last_success(history, project, is_good_deployment);
+    history
+        .causes(Effect::Redefine, project, since, Duration::MAX)
+        .any(|action| !is_good_deployment(action))
+}
+
+fn has_released_broken(history: &History, project: &str) -> bool {
+    history
+        .causes(Effect::Deploy, project, Duration::ZERO, Duration::MAX)
+        .any(|it| it.name == BROKEN_RELEASE)
 }
 
 /// Whether a release whose servers exit may be in force. A rollback or a restore can bring one back.
 pub(crate) fn may_be_broken(project: &'static str) -> bool {
     let history = history();
-    let releases = || history.causes(Effect::Redefine, project, Duration::ZERO, Duration::MAX);
-    let good = releases().filter(|it| it.outcome == Outcome::Done && is_deployment(it));
-    let since = good.map(|action| action.began).max().unwrap_or_default();
-    releases().any(|action| action.name == BROKEN_RELEASE)
-        && releases()
-            .any(|action| !is_deployment(action) && history.effective_until(action) >= since)
+    has_released_broken(&history, project) && may_differ_from_deployment(&history, project)
 }
 
-/// Whether this volume has no master, because an operator has removed the nodes with its data.
-pub(crate) fn has_lost_master(volume: &VolumeStatus) -> bool {
-    let removes = |action: &Action| {
-        action.outcome != Outcome::Refused
-            && (action.effects.has(Effect::DeclareGone) || action.text.contains(" node rm "))
+/// Whether an operator may have rolled this service back alone. A return of the whole project can bring that back.
+pub(crate) fn may_be_rolled_back(service: Service) -> bool {
+    let history = history();
+    let mut commands = history.causes_on(Effect::Redefine, service, Duration::ZERO);
+    commands.any(|action| action.name.starts_with("rollback"))
+        && may_differ_from_deployment(&history, service.project)
+}
+
+/// Whether this volume has no master, because an operator has removed the node of its last write, or its voters.
+pub(crate) fn has_lost_master(volume: &VolumeStatus, status: &Status) -> bool {
+    let is_removed = |name: &str| {
+        status
+            .nodes
+            .iter()
+            .any(|node| node.name.as_str() == name && node.liveness == Liveness::Removed)
     };
-    volume.state != VolumeState::Active && history().actions.iter().any(removes)
+    let writer =
+        history().writes.iter().rfind(|write| write.volume == volume.id).map(|write| write.node);
+    let mut nodes = cluster::machines();
+    nodes.retain(|machine| writer.is_none_or(|writer| writer == machine.index));
+    let lost_voters = volume.voters.iter().filter(|voter| is_removed(voter.as_str())).count();
+    volume.state != VolumeState::Active
+        && (nodes.iter().any(|machine| is_removed(&machine.name))
+            || lost_voters * 2 >= volume.voters.len())
+}
+
+/// Whether a volume of this project has lost its master.
+fn has_lost_volume(project: &str, status: &Status) -> bool {
+    let mut own = status
+        .volumes
+        .iter()
+        .filter(|it| projects::project_of(it.name.as_str()).is_none_or(|it| it == project));
+    own.any(|volume| has_lost_master(volume, status))
 }
 
 /// Whether a release may have to wait for ever: for a lost master, or for a member that an operator has stopped.
-pub(crate) fn may_hold_up_release(status: &Status) -> bool {
-    let is_stopped = |member: Service| {
-        let history = history();
-        lasts(&history, Effect::Stop, member, |action| starts(action, member))
-    };
-    status.volumes.iter().any(has_lost_master) || servers(STORE).any(is_stopped)
+pub(crate) fn may_hold_up_release(problem: &Problem, status: &Status) -> bool {
+    let is_named = |project: &&str| problem.entry.text.contains(&format!("project {project}"));
+    projects::ALL.into_iter().filter(is_named).any(|project| {
+        has_lost_volume(project, status)
+            || servers(project).any(|own| own.is_member() && may_be_stopped(own))
+    })
 }
 
 /// Whether the operators have left fewer than three nodes that can take work.
-fn is_short_of_nodes(status: &Status) -> bool {
+pub(crate) fn is_short_of_nodes(status: &Status) -> bool {
     let usable = status.nodes.iter().filter(|node| {
         node.liveness == Liveness::Live && node.availability == Availability::Active
     });
     usable.count() < 3
 }
 
+/// The services and volumes that a problem names.
+fn names(problem: &Problem) -> impl Iterator<Item = &Name> {
+    problem.subjects.iter().flat_map(|subject| subject.service.iter().chain(&subject.volume))
+}
+
+/// Whether a problem names this service, its volume, or another member of its database.
+pub(crate) fn concerns(problem: &Problem, service: Service) -> bool {
+    let own =
+        names(problem).filter(|name| projects::project_of(name.as_str()) == Some(service.project));
+    own.filter_map(|name| projects::local_name(name.as_str())).any(|name| {
+        name == service.name
+            || service.is_member()
+            || projects::volume_of(name).is_some_and(|volume| service.volume() == Some(volume))
+    })
+}
+
 /// Whether a problem reports the past, or follows from what the operators have asked for.
 pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
-    let names = problem.subjects.iter().flat_map(|it| it.service.iter().chain(&it.volume));
-    let projects = Vec::from_iter(names.filter_map(|name| projects::project_of(name.as_str())));
-    let is_broken = projects.iter().copied().any(may_be_broken);
-    let is_stopped = projects.iter().copied().flat_map(servers).any(may_be_down);
-    let has_lost_master = status.volumes.iter().any(has_lost_master);
-    let has_had_fault = history().actions.iter().any(Action::is_fault);
+    let projects =
+        Vec::from_iter(names(problem).filter_map(|name| projects::project_of(name.as_str())));
+    let is_lost = status.volumes.iter().any(|volume| {
+        let project = projects::project_of(volume.name.as_str());
+        has_lost_master(volume, status) && project.is_none_or(|project| projects.contains(&project))
+    });
     match problem.kind {
         ProblemKind::ServiceCrashing | ProblemKind::JobFailing | ProblemKind::UpdateFailed => {
-            has_had_fault || has_released_broken(&projects)
+            let history = history();
+            history.actions.iter().any(Action::is_fault)
+                || projects.iter().any(|project| has_released_broken(&history, project))
         }
         ProblemKind::ServiceDown
         | ProblemKind::UpdateStalled
         | ProblemKind::MemberMajority
         | ProblemKind::NoPrimary => {
-            is_broken || is_stopped || has_lost_master || is_short_of_nodes(status)
+            let mut named =
+                projects.iter().copied().flat_map(servers).filter(|own| concerns(problem, *own));
+            let is_broken = projects.iter().copied().any(may_be_broken);
+            is_broken || named.any(may_be_down) || is_lost || is_short_of_nodes(status)
         }
-        ProblemKind::ReleaseIncomplete => may_hold_up_release(status),
-        ProblemKind::NoMaster | ProblemKind::PendingEdit => has_lost_master,
+        ProblemKind::ReleaseIncomplete => may_hold_up_release(problem, status),
+        ProblemKind::NoMaster => is_lost,
+        ProblemKind::PendingEdit => {
+            status.volumes.iter().any(|volume| has_lost_master(volume, status))
+        }
         ProblemKind::NoFailover
         | ProblemKind::ReplicaMissing
         | ProblemKind::ImageCopies
         | ProblemKind::DrainIncomplete
         | ProblemKind::AddressAtRisk
-        | ProblemKind::AddressDown => has_lost_master || is_short_of_nodes(status),
+        | ProblemKind::AddressDown => is_lost || is_short_of_nodes(status),
         _ => is_past(problem),
     }
 }
@@ -133,40 +193,37 @@ pub(crate) const fn is_past(problem: &Problem) -> bool {
     )
 }
 
+fn down(project: &'static str) -> Vec<Service> {
+    let containers = cluster::containers();
+    let serves =
+        |service: &Service| containers.iter().any(|own| own.service == *service && own.serves());
+    servers(project).filter(|service| !serves(service)).collect()
+}
+
 /// Whether all services serve, on three or more nodes that all take work.
 pub(crate) fn is_whole(projects: &[&'static str], status: &Status) -> bool {
-    let containers = cluster::containers();
-    let serves = |service| containers.iter().any(|own| own.service == service && own.serves());
     let is_active = |node: &NodeStatus| {
         node.liveness == Liveness::Removed || node.availability == Availability::Active
     };
-    projects.iter().copied().flat_map(servers).all(serves)
+    projects.iter().all(|project| down(project).is_empty())
         && status.nodes.iter().all(is_active)
         && !is_short_of_nodes(status)
 }
 
-fn has_released_broken(projects: &[&str]) -> bool {
-    history().actions.iter().any(|it| it.name == BROKEN_RELEASE && projects.contains(&it.project))
-}
-
-/// Fails with a service that nobody has stopped, and that does not serve. Returns whether all serve.
+/// Fails with a service that is down, although nobody has stopped it and none of these problems names it.
+/// Returns whether the project is as the operators have asked, with no failed update either.
 pub(crate) fn all_serve(project: &'static str, problems: &[Problem]) -> Result<bool, String> {
-    let containers = cluster::containers();
-    let serves =
-        |service: &Service| containers.iter().any(|own| own.service == *service && own.serves());
-    let down: Vec<Service> = servers(project).filter(|service| !serves(service)).collect();
-    // The caller has verified that each problem is explained.
-    let is_reported = problems.iter().any(|problem| {
-        matches!(
-            problem.kind,
-            ProblemKind::ServiceDown
-                | ProblemKind::UpdateStalled
-                | ProblemKind::NoMaster
-                | ProblemKind::ReleaseIncomplete
-        )
-    });
-    match down.iter().find(|service| !may_be_down(**service) && !is_reported) {
-        Some(service) => Err(format!("{service} is down, although nobody has stopped it")),
-        None => Ok(down.iter().all(|service| may_be_down(*service))),
+    let mut down = down(project);
+    down.retain(|service| !may_be_down(*service));
+    let is_named = |service: Service, kinds: &[ProblemKind]| {
+        let mut problems = problems.iter().filter(|problem| kinds.contains(&problem.kind));
+        problems.any(|problem| service.with_dependency().any(|own| concerns(problem, own)))
+    };
+    let outages = [ProblemKind::ServiceDown, ProblemKind::UpdateStalled, ProblemKind::NoMaster];
+    if let Some(service) = down.iter().find(|service| !is_named(**service, &outages)) {
+        return Err(format!("{service} is down, although nobody has stopped it"));
     }
+    let has_failed =
+        servers(project).any(|service| is_named(service, &[ProblemKind::UpdateFailed]));
+    Ok(down.is_empty() && (!has_failed || may_be_broken(project)))
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 use flocker::api::{Problem, ProblemKind};
 use tokio::time::sleep;
 
-use super::{Check, settled};
+use super::{Check, expected, settled};
 use crate::cluster::{self, within};
 use crate::faults::Fault;
 use crate::history::history;
 use crate::machine::Machine;
 use crate::machine::containers::Container;
 use crate::operator;
-use crate::projects::{self, Service};
 use crate::random::{pick, seconds, try_pick};
 
 const NOTICE_LIMIT: Duration = Duration::from_secs(30);
@@ -71,19 +70,14 @@ pub(crate) async fn probe_lasting(fault: Fault) {
             others.iter().all(|old| (old.kind, &old.subjects) != (new.kind, &new.subjects))
         });
         // Only the loss of data can leave a choice to people. Nodes that reach each other need none.
-        if fault.loses_storage() && down().is_some_and(|service| is_named(service, &problems)) {
+        if fault.loses_storage()
+            && down()
+                .is_some_and(|service| problems.iter().any(|it| expected::concerns(it, service)))
+        {
             outcome = Ok(());
         }
         operator::note_problems(&problems);
     }
     let outcome = outcome.map_err(|why| format!("after the fault '{}', {why}", fault.name));
     history().judge(Check::ReturnsOrReports, "", outcome);
-}
-
-fn is_named(service: Service, problems: &[Problem]) -> bool {
-    let subjects = problems.iter().flat_map(|problem| &problem.subjects);
-    let mut names = subjects.flat_map(|subject| subject.service.iter().chain(&subject.volume));
-    names.any(|name| {
-        projects::local_name(name.as_str()).and_then(projects::volume_of) == service.volume()
-    })
 }

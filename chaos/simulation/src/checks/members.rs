@@ -33,7 +33,7 @@ pub(crate) fn on_stop(container: &Container) {
     let serving: Vec<Container> = cluster::containers().into_iter().filter(is_member).collect();
     let is_smaller = servers(STORE).any(expected::may_be_removed);
     let mut history = history();
-    let since = data::disturbed_since(&history, Effect::Outage, now()).saturating_sub(STOPPING);
+    let since = data::disturbed_since(&history, &[container.node], now()).saturating_sub(STOPPING);
     let is_forced =
         history.causes_on(Effect::Interrupt, container.service, since).any(|it| !it.is_fault());
     // A stop that the user has demanded, and one in a store that has no majority to lose, are not this check's business.
@@ -47,10 +47,17 @@ pub(crate) fn on_stop(container: &Container) {
     let is_shutdown = history
         .causes(Effect::Interrupt, "", now().saturating_sub(STOPPING), now())
         .any(|action| action.is_fault() && action.effects.nodes.contains(&container.node));
-    let has_gone_member = (0..cluster::machines().len()).any(|node| history.is_gone(node, now()));
-    if serving.len() > 2 {
+    let has_gone_member = serving.iter().any(|member| history.is_gone(member.node, now()))
+        || servers(STORE).any(|member| {
+            let last = history.writes.iter().rfind(|write| write.service == member);
+            last.is_some_and(|write| history.is_gone(write.node, now()))
+        });
+    // While the store grows or shrinks, only its own protocol knows who votes.
+    let is_resizing =
+        serving.len() == 3 && serving.iter().any(|own| servers(STORE).all(|it| it != own.service));
+    if serving.len() > 2 && !is_resizing {
         history.hold(Check::MajorityKept);
-    } else if is_unnoticed || is_shutdown || has_gone_member || is_smaller {
+    } else if is_unnoticed || is_shutdown || has_gone_member || is_smaller || is_resizing {
         history.excuse(Check::MajorityKept);
     } else {
         let text = format!("{} was stopped while another member was down", container.service);

@@ -146,12 +146,12 @@ impl Watch {
             Promise::Released(_) | Promise::Drained(_) => true,
             _ => false,
         };
-        let since = data::disturbed_since(&history, Effect::Outage, ended);
         if let Promise::Drained(node) = promise {
             self.dissenters.push(node);
         }
         let is_out_of_reach = |node: &usize| {
-            let mut faults = history.causes(Effect::Fault, "", since.min(began), now());
+            let since = data::disturbed_since(&history, &[*node], ended).min(began);
+            let mut faults = history.causes(Effect::Fault, "", since, now());
             history.is_gone(*node, now())
                 || (outlasts_lease && faults.any(|fault| fault.effects.nodes.contains(node)))
         };

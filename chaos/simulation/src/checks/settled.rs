@@ -10,9 +10,8 @@ use flocker_replicate::Backend as _;
 
 use super::{Check, expected, together};
 use crate::cluster::{self, within};
-use crate::effects::Effect;
 use crate::faults::{POWER_LOSS, PROBE};
-use crate::history::{Outcome, history};
+use crate::history::history;
 use crate::machine::Machine;
 use crate::machine::containers::Container;
 use crate::projects::{self, Service};
@@ -64,7 +63,7 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
         is_true(&report.status).map_err(|why| format!("on {}: {why}", machine.name))?;
         if let Some(problem) =
             report.problems.iter().find(|problem| problem.kind == ProblemKind::ReleaseIncomplete)
-            && !expected::may_hold_up_release(&report.status)
+            && !expected::may_hold_up_release(problem, &report.status)
         {
             return Err(problem.entry.text.clone());
         }
@@ -117,14 +116,16 @@ fn is_true(status: &Status) -> Result<(), String> {
             ServiceState::Unknown => {
                 let mut volumes =
                     status.volumes.iter().filter(|it| service.volume.as_ref() == Some(&it.name));
-                own.is_empty() && volumes.any(expected::has_lost_master)
+                own.is_empty() && volumes.any(|volume| expected::has_lost_master(volume, status))
             }
             _ => false,
         };
         let is_broken =
             projects::project_of(service.name.as_str()).is_some_and(expected::may_be_broken);
-        let is_right =
-            is_right || (is_broken && own.iter().all(|own| !own.is_ready || own.serves()));
+        // A service that crashes again and again is never at rest.
+        let is_crashing =
+            service.state != ServiceState::Running || own.iter().any(|own| !own.is_ready);
+        let is_right = is_right || (is_broken && is_crashing);
         if !is_right {
             let nodes: Vec<_> = own.iter().map(|own| own.node + 1).collect();
             return Err(format!(
@@ -147,7 +148,8 @@ pub(crate) async fn problems() -> Result<Vec<Problem>, String> {
 
 /// Fails with a volume that is writable on another node than its master.
 pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
-    for volume in status.volumes.iter().filter(|volume| !expected::has_lost_master(volume)) {
+    for volume in status.volumes.iter().filter(|volume| !expected::has_lost_master(volume, status))
+    {
         let is_writable = |machine: &&Machine| {
             machine.storage.iter().any(|backend| matches!(backend.live(volume.id), Ok(Some(_))))
         };
@@ -168,42 +170,24 @@ pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether an operator may have rolled this service back alone, and nobody has deployed since.
-fn is_rolled_back(service: Service) -> bool {
-    let history = history();
-    let commands = || history.causes_on(Effect::Redefine, service, Duration::ZERO);
-    let is_deployment = |text: &str| text.contains(" deploy ");
-    let deployed = commands().filter(|it| it.outcome == Outcome::Done && is_deployment(&it.text));
-    let since = deployed.map(|action| action.began).max().unwrap_or_default();
-    // A later return of the whole project can bring back a state in which it was rolled back.
-    let has_gone_back =
-        commands().any(|it| !is_deployment(&it.text) && history.effective_until(it) >= since);
-    has_gone_back && commands().any(|it| it.name.starts_with("rollback"))
-}
-
 /// A service may differ only if an operator has rolled it back, or if status names its failed or stalled update.
 pub(crate) async fn one_release(project: &'static str) {
     let is_whole = async || {
         let problems = problems().await?;
         let has_failed = |service: Service| {
-            let failures = problems.iter().filter(|problem| {
+            let mut failures = problems.iter().filter(|problem| {
                 matches!(problem.kind, ProblemKind::UpdateFailed | ProblemKind::UpdateStalled)
             });
-            let mut names =
-                failures.flat_map(|it| &it.subjects).filter_map(|it| it.service.as_ref());
-            // The members of a database are updated in turn, and the first failure ends that.
-            names.any(|name| match projects::local_name(name.as_str()) {
-                Some(name) if !service.is_member() => {
-                    name == service.name || service.dependency().is_some_and(|it| it.name == name)
-                }
-                _ => projects::project_of(name.as_str()) == Some(project),
+            failures.any(|problem| {
+                service.with_dependency().any(|own| expected::concerns(problem, own))
             })
         };
         let mut serving = cluster::containers();
         serving.retain(|own| own.service.project == project && own.serves());
         let releases = |all: &[Container]| BTreeSet::from_iter(all.iter().map(|own| own.release));
         let is_uniform = releases(&serving).len() <= 1;
-        serving.retain(|own| !is_rolled_back(own.service) && !has_failed(own.service));
+        serving
+            .retain(|own| !expected::may_be_rolled_back(own.service) && !has_failed(own.service));
         match releases(&serving) {
             releases if releases.len() <= 1 => Ok(is_uniform),
             releases => Err(format!("{project} runs the releases {releases:?}")),

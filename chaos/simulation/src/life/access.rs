@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker::api::StatusReport;
+use flocker::api::{RouteStatus, StatusReport};
 
 use super::file::{File, HOSTS, PATHS, Url};
 
@@ -15,15 +15,23 @@ pub(super) enum Access {
 }
 
 /// The routes in force.
-pub(super) struct Routes(BTreeMap<String, Access>);
+pub(super) struct Routes(BTreeMap<String, (Access, String)>);
 
 impl Routes {
     pub(super) fn of(report: &StatusReport) -> Self {
-        let access = |url: &String| {
-            let restricts = report.route_rules.get(url).is_some_and(|rule| rule.restricts());
-            (url.clone(), if restricts { Access::Restricted } else { Access::Open })
+        let entry = |route: &RouteStatus| {
+            let restricts =
+                report.route_rules.get(&route.route).is_some_and(|rule| rule.restricts());
+            let access = if restricts { Access::Restricted } else { Access::Open };
+            (route.route.clone(), (access, route.service.to_string()))
         };
-        Self(report.status.routes.iter().map(|own| access(&own.route)).collect())
+        Self(report.status.routes.iter().map(entry).collect())
+    }
+
+    /// Those on the wiki's hosts, each with its service.
+    pub(super) fn served(&self) -> BTreeSet<(String, String)> {
+        let own = self.0.iter().filter(|(url, _)| HOSTS.iter().any(|host| url.contains(host)));
+        own.map(|(url, (_, service))| (url.clone(), service.clone())).collect()
     }
 
     pub(super) fn has(&self, (host, path): Url) -> bool {
@@ -32,7 +40,7 @@ impl Routes {
 
     /// The longest path wins.
     fn access(&self, (host, path): Url) -> Access {
-        let own = |path| self.0.get(&format!("http://{host}{path}")).copied();
+        let own = |path| self.0.get(&format!("http://{host}{path}")).map(|(access, _)| *access);
         own(path).or(own("")).unwrap_or(Access::Closed)
     }
 }
@@ -55,9 +63,12 @@ impl Site {
         has_succeeded: bool,
     ) -> Result<(), String> {
         let all = HOSTS.into_iter().flat_map(|host| PATHS.map(|path| (host, path)));
-        self.restricted = all
-            .filter(|url| routes.access(*url) == Access::Restricted && routes.has(*url))
-            .collect();
+        // A deployment that fails may have lifted a restriction that it lacks, but none that it has.
+        self.restricted
+            .retain(|url| file.routes.get(url).is_some_and(|route| route.guard.is_some()));
+        self.restricted.extend(
+            all.filter(|url| routes.access(*url) == Access::Restricted && routes.has(*url)),
+        );
         self.added.retain(|url| !file.routes.contains_key(url));
         for (url, route) in file.routes.iter().filter(|_| has_succeeded) {
             let wanted = if route.guard.is_some() { Access::Restricted } else { Access::Open };

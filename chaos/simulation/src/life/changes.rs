@@ -127,7 +127,7 @@ impl Life {
         was_saved: bool,
     ) {
         if was_saved {
-            self.keep_saved_rows(&mut before);
+            Self::keep_saved_rows(&mut before);
         }
         let is_as_before = |(name, own): (&Name, &Instance)| before.services.get(name) == Some(own);
         let is_same_code = self.present.services.iter().all(is_as_before) && before.job == file.job;
@@ -164,11 +164,10 @@ impl Life {
     }
 
     /// The server that saves on exit has been stopped cleanly, so the state before has all that it had acknowledged.
-    pub(super) fn keep_saved_rows(&self, before: &mut Moment) {
+    pub(super) fn keep_saved_rows(before: &mut Moment) {
         let volumes = before.services.get(SAVES_ON_EXIT).map(|own| own.volumes.clone());
         for volume in volumes.unwrap_or_default() {
-            before.data.set((volume, ROW), before.data.newest((volume, ROW)));
-            before.data.explain(volume, "its server saves on exit");
+            before.data.keep_newest((volume, ROW), "that is from before its server saved on exit");
         }
     }
 
@@ -226,7 +225,15 @@ impl Life {
         let command = self.command(WIKI, &format!("volume rm {volume} --yes --keep 1s"));
         if command.attempt().await.outcome == Outcome::Done {
             self.present.data.delete(volume);
-            self.deleted.insert(volume);
+            let last = self.last_release.iter_mut().map(|release| &mut release.before);
+            let moments = self
+                .points
+                .values_mut()
+                .chain(self.releases.values_mut())
+                .chain(self.revisions.values_mut());
+            for moment in moments.chain(&mut self.backup).chain(last) {
+                moment.removed.extend(moment.data.volumes().take(volume));
+            }
             sleep(Duration::from_secs(3)).await;
         }
         self.expect_no_change("").await

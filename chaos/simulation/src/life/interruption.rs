@@ -5,7 +5,7 @@ use std::time::Duration;
 use flocker_replicate::Backend as _;
 use tokio::time::sleep;
 
-use crate::checks::settled;
+use crate::checks::{Check, settled};
 use crate::cluster::{self, within};
 use crate::effects::Effect;
 use crate::faults::{AGENT_CRASH, FULL_DISK, Fault, ISOLATION, POWER_LOSS, STALLED_REPLICATION};
@@ -123,7 +123,11 @@ async fn recover(command: &Command, ending: Ending) -> Ending {
     within(SETTLE_LIMIT / 3, settled::is_quiet).await.ok();
     let mut reports = Vec::new();
     if let Some(next) = operator::next_after(command, &ending.report) {
-        reports.push(operator::obey(next).await);
+        let report = operator::obey(next).await;
+        let advice = ending.report.error().unwrap_or_default();
+        let outcome = report.result().map_err(|why| format!("after the advice '{advice}', {why}"));
+        history().judge(Check::AdviceWorks, command.project, outcome);
+        reports.push(report);
     }
     let mut operator = Operator::default();
     within(SETTLE_LIMIT, async || operator.follow_status().await).await.ok();

@@ -27,8 +27,8 @@ pub(super) struct Observation {
 #[derive(Clone, Debug)]
 struct Content {
     values: BTreeSet<Option<u32>>,
-    /// Why it has them, if that explains a difference.
-    reason: Option<String>,
+    /// Wrong values that have an obvious cause, each with its description.
+    suspects: BTreeMap<Option<u32>, String>,
 }
 
 /// The files of all volumes that exist, mounted or not.
@@ -41,8 +41,12 @@ pub(super) struct Moment {
     pub(super) services: Services,
     pub(super) job: Option<u32>,
     pub(super) data: Data,
+    /// The routes, each with its service.
+    pub(super) routes: BTreeSet<(String, String)>,
     /// Whether the release that was wanted then had failed.
     pub(super) follows_failure: bool,
+    /// Its volumes that have been removed since.
+    pub(super) removed: BTreeSet<Name>,
 }
 
 /// What a command may leave.
@@ -63,12 +67,16 @@ impl Data {
     }
 
     pub(super) fn set(&mut self, place: Place, value: Option<u32>) {
-        self.0.insert(place, Content { values: BTreeSet::from([value]), reason: None });
+        self.0
+            .insert(place, Content { values: BTreeSet::from([value]), suspects: BTreeMap::new() });
     }
 
-    /// The value that was written last.
-    pub(super) fn newest(&self, place: Place) -> Option<u32> {
-        *self.0.get(&place)?.values.last()?
+    /// Leaves the value that was written last as the only one.
+    pub(super) fn keep_newest(&mut self, place: Place, cause: &str) {
+        let Some(content) = self.0.get_mut(&place) else { return };
+        let newest = content.values.pop_last();
+        let others = std::mem::replace(&mut content.values, newest.into_iter().collect());
+        content.suspects.extend(others.into_iter().map(|value| (value, cause.to_owned())));
     }
 
     pub(super) fn allow(&mut self, place: Place, value: Option<u32>) {
@@ -89,9 +97,10 @@ impl Data {
         self.0.extend(other.0.clone().into_iter().filter(|((own, _), _)| *own == volume));
     }
 
-    pub(super) fn explain(&mut self, volume: Name, reason: &str) {
+    /// Names the cause for the case that a volume is found empty.
+    fn suspect_emptied(&mut self, volume: Name, cause: &str) {
         for (_, content) in self.0.iter_mut().filter(|((own, _), _)| *own == volume) {
-            content.reason.get_or_insert_with(|| reason.to_owned());
+            content.suspects.insert(None, cause.to_owned());
         }
     }
 
@@ -116,6 +125,13 @@ impl Data {
 
     pub(super) fn adopt(&mut self, observation: &Observation) {
         observation.files.iter().for_each(|(place, value)| self.set(*place, *value));
+    }
+}
+
+impl Moment {
+    /// A volume that its services mount, and that has been removed since. A way back may refuse for it.
+    pub(super) fn missing_volume(&self) -> Option<Name> {
+        volumes_of(&self.services).intersection(&self.removed).next().copied()
     }
 }
 
@@ -198,7 +214,10 @@ impl Expectation {
         for volume in present.data.volumes().difference(&existed) {
             let has_sibling = SERVICES.iter().any(|(_, all)| all.contains(volume) && all.len() > 1);
             let kind = if has_sibling { "beside another of its service" } else { "by itself" };
-            data.explain(volume, &format!("it was added {kind} after the point of a {command}"));
+            data.suspect_emptied(
+                volume,
+                &format!("it was added {kind} after the point of a {command}"),
+            );
         }
         data.migrate(target.job, false);
         Self::of(&target.services, &data)
@@ -224,9 +243,9 @@ impl Expectation {
     }
 
     /// The file's services on the data of a point. A volume that the point lacks is empty.
-    pub(super) fn cloned(point: &Moment, file: &File, present: &Moment) -> Self {
+    pub(super) fn cloned(point: &Moment, file: &File) -> Self {
         let mut expectation = Self::of(&file.services, &point.data);
-        let certain = &volumes_of(&point.services) & &present.data.volumes();
+        let certain = &volumes_of(&point.services) - &point.removed;
         expectation.data.allow_all(&Data::default(), |(volume, _)| !certain.contains(volume));
         expectation.data.migrate(file.job, false);
         expectation
@@ -245,13 +264,18 @@ impl Expectation {
             }
         }
         for (place @ (volume, file), found) in &observation.files {
-            let Content { values, reason } = &self.data.0[place];
+            let Content { values, suspects } = &self.data.0[place];
             if !values.contains(found) {
                 let text =
                     |value: &Option<u32>| value.map_or("none".to_owned(), |it| it.to_string());
                 let wanted = Vec::from_iter(values.iter().map(text)).join(" or ");
-                let reason =
-                    reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+                let is_older =
+                    *file == ROW && found.is_some() && values.first().is_some_and(|it| found < it);
+                let cause = suspects
+                    .get(found)
+                    .map(String::as_str)
+                    .or(is_older.then_some("that is an older row"));
+                let reason = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
                 return Err(format!(
                     "the volume {volume} has the {file} {}, not {wanted}{reason}",
                     text(found)

@@ -54,8 +54,11 @@ pub(crate) async fn run(selected: Option<&[usize]>) {
         });
         let change = change.await;
         history().note(WIKI, &format!("the file changes by {change:?}, to code {code}"));
+        if !next.is_within_limits() {
+            continue;
+        }
         let outcome = records.release(&next, code);
-        if next.is_within_limits() && history().judge(Check::ChangeAsModelled, WIKI, outcome) {
+        if history().judge(Check::ChangeAsModelled, WIKI, outcome) {
             file = next;
         }
     }
@@ -63,9 +66,6 @@ pub(crate) async fn run(selected: Option<&[usize]>) {
 
 impl Records {
     fn release(&mut self, file: &File, number: u32) -> Result<(), String> {
-        if !file.is_within_limits() {
-            return Ok(());
-        }
         let kind = if file.has_override { "a valid file with an override" } else { "a valid file" };
         let refused = |why| format!("planner: {kind} is refused: {why}");
         let request = load(file, number).map_err(refused)?;

@@ -15,6 +15,7 @@ use crate::cluster::{self, within};
 use crate::faults::FULL_DISK;
 use crate::history::{Outcome, history};
 use crate::machine::containers::Container;
+use crate::operations::Report;
 use crate::operator;
 use crate::projects::COPY;
 use crate::random::{chance, pick};
@@ -27,6 +28,12 @@ const KEPT_RELEASES: u32 = 8;
 /// Whether the newest backup is certain to be the one that the operator has made.
 pub(super) fn is_only_backup() -> bool {
     now() < FIRST_AUTOMATIC_BACKUP
+}
+
+/// Whether a command has refused because a volume that the moment's services mount has been removed.
+fn lacks_volume(target: &Moment, report: &Report) -> bool {
+    let names_volume = report.stderr.contains("volume");
+    report.outcome == Outcome::Refused && names_volume && target.missing_volume().is_some()
 }
 
 /// A command that returns the whole project to a moment.
@@ -91,15 +98,11 @@ impl Life {
     /// What distinguishes the return to this moment from the simplest one.
     fn circumstances(&self, target: &Moment) -> String {
         let mounted = volumes_of(&target.services);
-        let is_deleted = |volume: &&str| self.deleted.contains(volume) && !mounted.contains(volume);
         let mut text = String::new();
         for (applies, words) in [
             (target.follows_failure, " [the point follows a failed release]"),
             (self.present.services.is_empty(), " [the project is down]"),
-            (
-                target.data.volumes().iter().any(is_deleted),
-                " [an unused volume of the point was removed]",
-            ),
+            (!target.removed.is_subset(&mounted), " [an unused volume of the point was removed]"),
             (
                 !volumes_of(&self.file.services).is_subset(&target.data.volumes()),
                 " [a volume is newer than the point]",
@@ -112,11 +115,6 @@ impl Life {
             text.extend(applies.then_some(words));
         }
         text
-    }
-
-    /// Whether a volume that this moment's services mount has been removed, so that a command may refuse.
-    fn lacks_volume(&self, target: &Moment) -> bool {
-        !volumes_of(&target.services).is_disjoint(&self.deleted)
     }
 
     /// Returns the command that it has printed for undoing it.
@@ -147,7 +145,7 @@ impl Life {
         }
         self.expect(Check::WayBackAsModelled, &options, &context).await?;
         if has_data && ending.fault.is_none() {
-            self.keep_saved_rows(&mut before);
+            Self::keep_saved_rows(&mut before);
         }
         let has_returned = ending.report.outcome == Outcome::Done;
         if self.has_new_release().await {
@@ -160,6 +158,13 @@ impl Life {
             self.present.follows_failure = target.follows_failure;
         }
         self.verify_access(&context).await?;
+        let mut kept = target.routes.intersection(&before.routes).filter(|_| has_returned);
+        if let Some((url, _)) = kept.find(|route| !self.present.routes.contains(route)) {
+            self.violate(
+                Check::AccessAsModelled,
+                &format!("the route {url} of both states is gone{context}"),
+            );
+        }
         let output = ending.report.output();
         let undo = operator::command_after(&output, "to undo that:")
             .filter(|_| !before.services.is_empty());
@@ -184,9 +189,9 @@ impl Life {
         let may_have_expired = history().actions.iter().any(|action| action.name == FULL_DISK.name)
             && ending.report.stderr.contains("no live node has volume")
             && ending.report.stderr.contains("restore point point-");
-        if is_refused && may_have_expired {
+        if is_refused && (may_have_expired || lacks_volume(target, &ending.report)) {
             history().excuse(Check::WayBackAsModelled);
-        } else if !is_refused || !self.lacks_volume(target) {
+        } else {
             let error = ending.report.error().unwrap_or_default();
             self.violate(Check::WayBackAsModelled, &format!("it fails with {error}{context}"));
         }
@@ -248,7 +253,7 @@ impl Life {
         let file = self.file.without_routes();
         let files = check_out(&file, self.next_number());
         let line = format!("deploy {files} --clone-from {WIKI}@{name} --wait");
-        let expectation = Expectation::cloned(&point, &file, &self.present);
+        let expectation = Expectation::cloned(&point, &file);
         self.copy(COPY, &line, &point, &expectation).await
     }
 
@@ -273,15 +278,12 @@ impl Life {
             copies.retain(|own| !originals.contains(&own.service_id()));
             expectation.compare(&application::observe(&copies)?)
         };
+        if project == COPY && lacks_volume(source, &report) {
+            history().excuse(Check::WayBackAsModelled);
+            return self.expect_no_change("").await;
+        }
         let outcome = match report.error() {
             None => within(GRACE, is_as_expected).await,
-            Some(_)
-                if report.outcome == Outcome::Refused
-                    && project == COPY
-                    && self.lacks_volume(source) =>
-            {
-                Ok(())
-            }
             Some(error) => Err(format!("it fails with {error}")),
         };
         let outcome =

@@ -100,7 +100,7 @@ impl Plan {
             } else {
                 pick([1, 1, 2])
             },
-            length: if emergency.is_empty() { seconds(40.0..100.0) } else { seconds(25.0..80.0) },
+            length: if emergency.is_empty() { seconds(50.0..110.0) } else { seconds(25.0..80.0) },
             ending: match within(0..20) {
                 _ if !only.is_empty() => Ending::PowerLoss,
                 // A volume that has changed its storage has more than one place to lose.

@@ -1,4 +1,4 @@
-//! Which losses a command explains. Each history is written by hand, in seconds.
+//! Which losses a command explains. Times are in seconds.
 
 use std::time::Duration;
 
@@ -52,6 +52,13 @@ fn a_failed_rollback_explains_a_state_from_before_it_once() {
 #[test]
 fn a_failed_rollback_does_not_explain_the_loss_of_later_writes() {
     assert_eq!(verdict(&history_with(SHOP, ROLLBACK, Outcome::Unknown, 17)), None);
+}
+
+#[test]
+fn a_rollback_does_not_explain_an_empty_volume() {
+    let mut history = history_with(SHOP, ROLLBACK, Outcome::Done, 5);
+    history.writes[20].previous = None;
+    assert_eq!(verdict(&history), None);
 }
 
 #[test]
