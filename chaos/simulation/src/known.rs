@@ -80,8 +80,8 @@ const ALL: &[KnownFault] = &[
     // Machines.
     known("a master that has lost a volume starts on the copy in its other storage", DATA,
         &["FAULT lost volume, beside a copy in its other storage"], &["and found the data of"]),
-    known("a member starts on an older copy of its pool", DATA,
-        &["FAULT older pool"], &["the member"]),
+    known("a member starts on an older copy of its pool", &[Check::NoDataLost, Check::ReplicaDataKept],
+        &["FAULT older pool"], &["the member", "the replica discards"]),
     known("status does not see a disk without inodes", &[Check::FaultReported],
         &["'no inodes'"], &["does not name the disk"]),
     known("nodes that have traded addresses do not find each other", &[Check::ReturnsOrReports],

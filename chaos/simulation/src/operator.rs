@@ -43,21 +43,41 @@ fn is_reading(line: &str) -> bool {
     line.split_whitespace().any(|word| READING.contains(&word))
 }
 
-/// Runs advice, and confirms it when asked to.
+/// Runs a command, confirms it when asked to, and first moves a service if its error says so.
 pub(crate) async fn obey(mut command: Command) -> Report {
-    let report = command.attempt().await;
-    if !report.stderr.contains("add --yes") {
-        return report;
+    let mut report = command.attempt().await;
+    if report.stderr.contains("add --yes") {
+        command.line.push_str(" --yes");
+        report = command.attempt().await;
     }
-    command.line.push_str(" --yes");
-    command.attempt().await
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(line) = move_in(&report.stderr) else { break };
+        let moved = Command::advised(command.via, &line).attempt().await;
+        if moved.error().is_some() {
+            break;
+        }
+        report = command.attempt().await;
+    }
+    report
+}
+
+/// The command for "first move db to n2, which has it".
+fn move_in(error: &str) -> Option<String> {
+    let (service, rest) = error.split_once("first move ")?.1.split_once(" to ")?;
+    Some(format!("move /{service} --to {}", rest.split(',').next()?))
 }
 
 /// What the error of a command tells its user to run next: the same again, its continuation, or it with a flag.
 pub(crate) fn next_after(command: &Command, report: &Report) -> Option<Command> {
     let error = report.error()?;
     let advised = |line: &str| Command { name: "advice", line: line.to_owned(), ..command.clone() };
-    let flag = error.split_once(" with --").and_then(|(_, rest)| rest.split_whitespace().next());
+    // No flag makes up for nodes that are down, or that the operators have taken out.
+    let lacks_nodes =
+        [" is drained", " is cordoned", " does not respond"].iter().any(|it| error.contains(it));
+    let flag = error
+        .split_once(" with --")
+        .filter(|_| !lacks_nodes)
+        .and_then(|(_, rest)| rest.split_whitespace().next());
     let flag =
         flag.filter(|flag| flag.chars().all(char::is_alphabetic) && !command.line.contains(flag));
     if let Some(line) = command_after(&error, "to continue:") {
@@ -85,10 +105,7 @@ pub(crate) async fn run_and_follow(command: &Command) -> Report {
             && other.began <= to
     });
     match second.result() {
-        // No flag makes up for the nodes that the operators have taken out.
-        Err(why) if is_disturbed || why.contains(" is drained") || why.contains(" is cordoned") => {
-            history.excuse(Check::AdviceWorks)
-        }
+        Err(_) if is_disturbed => history.excuse(Check::AdviceWorks),
         outcome => {
             let advice = first.error().unwrap_or_default();
             let outcome = outcome.map_err(|why| format!("after the advice '{advice}', {why}"));

@@ -59,7 +59,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     history().note("", "all faults have ended");
     // Status gives no advice for what the agents mend by themselves, so they have the first turn.
     within(SETTLE_LIMIT / 4, is_quiet).await.ok();
-    let (mut status, mut is_whole) = converge(plan).await?;
+    let (mut status, is_whole) = converge(plan, false).await?;
     for project in plan.projects {
         settled::one_release(project).await;
     }
@@ -68,10 +68,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     if !is_whole || chance(0.2) {
         history().note("", "the next day");
         within(SETTLE_LIMIT, async || next_day::run(plan.projects).await).await?;
-        (status, is_whole) = converge(plan).await?;
-        if !is_whole {
-            return Err("a new deployment has not made the cluster whole".to_owned());
-        }
+        (status, _) = converge(plan, true).await?;
         verify_all(&status).await?;
     }
     end(plan, &status).await;
@@ -136,7 +133,7 @@ async fn set_up(plan: &Plan) -> Result<(), String> {
 }
 
 /// Follows the advice of status, and does nothing else. Returns whether all runs, with nothing to attend to.
-async fn converge(plan: &Plan) -> Result<(Status, bool), String> {
+async fn converge(plan: &Plan, must_be_whole: bool) -> Result<(Status, bool), String> {
     let mut operator = Operator::default();
     let (status, is_whole, is_excused) = within(SETTLE_LIMIT * 2, async || {
         let mut problems = operator.follow_status().await?;
@@ -151,6 +148,13 @@ async fn converge(plan: &Plan) -> Result<(Status, bool), String> {
         }
         problems.retain(|problem| !expected::is_past(problem));
         let is_whole = problems.is_empty() && expected::is_whole(plan.projects, &status);
+        if must_be_whole && !is_whole {
+            let first = problems.first().map(|problem| format!(": {}", problem.entry.text));
+            return Err(format!(
+                "a new deployment has not made the cluster whole{}",
+                first.unwrap_or_default()
+            ));
+        }
         Ok((status, is_whole, is_excused))
     })
     .await?;

@@ -8,7 +8,7 @@ use flocker_replicate::model::short_guid;
 use flocker_replicate::{Backend as _, SnapshotInfo};
 use flocker_simulator::now;
 
-use super::Check;
+use super::{Check, STOPPING};
 use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Loss, Write, history};
@@ -208,7 +208,11 @@ fn request_for(
         })
     };
     let target = |number| history.targets.get(&(number, service));
-    // Its volume has had an empty state to return to only if a command has emptied it.
+    // A volume has an empty state to return to if a command has emptied it, or an outage has delayed its first snapshot.
+    let first = history.writes.iter().find(|it| it.volume == last.volume).unwrap_or(last);
+    let is_first_snapshot_late = history
+        .causes(Effect::Outage, "", first.at, first.at + REPLICATION_LAG)
+        .any(|fault| fault.effects.nodes.contains(&first.node));
     let was_emptied = |action: &Action| {
         [Effect::Overwrite, Effect::Delete].into_iter().any(|effect| {
             let mut commands =
@@ -218,13 +222,11 @@ fn request_for(
     };
     let is_earlier = |action: &Action| match next.previous {
         Some(found) => history.writes[found].at <= action.ended,
-        None => was_emptied(action),
+        None => is_first_snapshot_late || was_emptied(action),
     };
     // A deleted volume is replaced by another, even if a container that was starting has still written to it.
-    let created =
-        history.writes.iter().find(|it| it.volume == last.volume).map_or(last.at, |it| it.started);
     let deletion = history
-        .numbered_causes(Effect::Delete, service.project, created, next.at)
+        .numbered_causes(Effect::Delete, service.project, first.started, next.at)
         .find(|_| next.previous.is_none() && next.volume != last.volume);
     let exact =
         unspent(Effect::SetBack).find(|(number, _)| target(*number) == Some(&next.previous));
@@ -261,9 +263,11 @@ fn verify_kept(history: &mut History, loss: Loss, explanation: Explanation, memb
 
 /// Whether a later command has deleted the volume of this write, or one of its branches.
 pub(super) fn may_be_dropped(history: &History, write: &Write) -> bool {
-    [Effect::DropBranch, Effect::Delete]
-        .into_iter()
-        .any(|effect| history.causes_on(effect, write.service, write.at).next().is_some())
+    let has_cause =
+        |effect, since| history.causes_on(effect, write.service, since).next().is_some();
+    // A container may still write when the command that deletes its volume has returned.
+    has_cause(Effect::DropBranch, write.at)
+        || has_cause(Effect::Delete, write.at.saturating_sub(STOPPING))
 }
 
 /// A write, and those that it builds on.

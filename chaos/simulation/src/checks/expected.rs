@@ -7,6 +7,7 @@ use flocker::api::{
 };
 use flocker_base::Name;
 
+use super::settled;
 use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Outcome, history};
@@ -83,12 +84,8 @@ pub(crate) fn may_be_rolled_back(service: Service) -> bool {
 
 /// Whether this volume has no master, because an operator has removed the node of its last write, or its voters.
 pub(crate) fn has_lost_master(volume: &VolumeStatus, status: &Status) -> bool {
-    let is_removed = |name: &str| {
-        status
-            .nodes
-            .iter()
-            .any(|node| node.name.as_str() == name && node.liveness == Liveness::Removed)
-    };
+    let members = settled::members(status);
+    let is_removed = |name: &str| members.iter().all(|machine| machine.name != name);
     let writer =
         history().writes.iter().rfind(|write| write.volume == volume.id).map(|write| write.node);
     let mut nodes = cluster::machines();

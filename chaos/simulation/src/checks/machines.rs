@@ -15,6 +15,7 @@ use crate::operator;
 use crate::random::{pick, seconds, try_pick};
 
 const NOTICE_LIMIT: Duration = Duration::from_secs(30);
+const SUSPICION: Duration = Duration::from_secs(10);
 const RETURN_LIMIT: Duration = Duration::from_secs(45);
 
 fn writers() -> Vec<Container> {
@@ -52,6 +53,8 @@ pub(crate) async fn probe_lasting(fault: Fault) {
     let Some(victim) = try_pick(&before).map(|own| cluster::machines()[own.node]) else { return };
     let others = settled::problems().await.unwrap_or_default();
     fault.during(victim, sleep(seconds(1.0..10.0))).await;
+    // An agent that has just started does not suspect its peers yet.
+    sleep(SUSPICION).await;
     let down = || {
         let serving = writers();
         before

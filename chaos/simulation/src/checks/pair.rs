@@ -66,6 +66,8 @@ fn verify(replica: &Container, old: usize, new: usize) {
     } else if is_gone || (is_asked_for && may_be_dropped) {
         history.excuse(Check::ReplicaDataKept);
     } else {
-        history.violate(Check::ReplicaDataKept, PAIR, text);
+        let loss = history.causes(Effect::LoseStorage, "", discarded.at, now()).next();
+        let cause = loss.map(|fault| format!(", after '{}'", fault.text)).unwrap_or_default();
+        history.violate(Check::ReplicaDataKept, PAIR, text + &cause);
     }
 }

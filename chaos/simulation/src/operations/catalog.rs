@@ -64,6 +64,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("rebalance", "rebalance"),
     operation("drain", "node drain NODE").promises(|it| Some(Promise::Drained(it.node.index))),
     operation("drain for removal", "node drain OTHER --for-removal"),
+    operation("partial drain", "node drain NODE --partial"),
     operation("undrain", "node undrain NODE").after(&["drain"]),
     operation(ADD_NODE, "token create --quiet"),
     operation("snapshot rollback", "-p snapshot rollback VOLUME SNAPSHOT --yes").promises(|it| Some(Promise::Restarted(it.writer))),

@@ -173,7 +173,9 @@ fn risk(
         "the loss of {domain} would leave {name} with {} of its {size} members",
         count - there.len()
     );
-    let command = if there.len() > 1 { how_to_spread(cx, all, &there) } else { None };
+    // While one member is down, another moves only if the rest are a majority.
+    let can_move = count == size || count > needed;
+    let command = if there.len() > 1 && can_move { how_to_spread(cx, all, &there) } else { None };
     Some(Finding::warning(id, text).transient().command(command))
 }
 
