@@ -59,7 +59,7 @@ const ALL: &[KnownFault] = &[
     known("run deploys the secret of its checkout", CHANGE,
         &["run: ", "[the checkout has another secret]"], &["has the secret", "it has made a release"]),
     known("a full pool drops the point that an unfinished rollback needs", ADVICE,
-        &["the state directory's disk has 0 MiB free", "rollback --all"], &["no live node has volume"]),
+        &["0 MiB free", "rollback --all"], &["no live node has volume"]),
     known("an interrupted data rollback leaves its service stopped", WAY_BACK,
         &["service rollback", "[it failed after the fault", "[with data]"], &["does not serve"]),
     // Routes.
@@ -70,7 +70,7 @@ const ALL: &[KnownFault] = &[
     known("a rule on one path removes the host's added route", ACCESS,
         &["whose other path is restricted"], &["deploy: the added route is gone"]),
     known("the owner of a shared host cannot deploy after down", CHANGE,
-        &["a valid file", "after down"], &["which does not share it"]),
+        &["a valid file", "belongs to project blog"], &["which does not share it"]),
     known("an override file cannot add a rule to a route", CHANGE,
         &["with an override"], &["assign each route once"]),
     known("--check accepts a service whose definition is too large", &[Check::CheckAgrees],

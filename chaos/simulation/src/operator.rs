@@ -31,7 +31,13 @@ const READING: [&str; 11] = [
     "--dry-run",
 ];
 /// The words with which a message asks for the same command again.
-const REPEAT: [&str; 4] = ["repeat it", "repeat this", "repeat the command", "again to continue"];
+const REPEAT: [&str; 5] = [
+    "the same command continues",
+    "repeat it",
+    "repeat this",
+    "repeat the command",
+    "again to continue",
+];
 
 /// The command line that follows these words in a message.
 pub(crate) fn command_after<'a>(message: &'a str, words: &str) -> Option<&'a str> {
@@ -127,6 +133,8 @@ pub(crate) fn note_problems(problems: &[Problem]) {
 #[derive(Default)]
 pub(crate) struct Operator {
     attempts: BTreeMap<(ProblemKind, String), Attempts>,
+    /// Whether some advice has not worked.
+    pub(crate) is_stuck: bool,
     /// What the advised commands have said, the latest last.
     pub(crate) reports: Vec<Report>,
 }
@@ -178,6 +186,7 @@ impl Operator {
                     problem.kind, problem.entry.text
                 );
                 history().violate(Check::AdviceWorks, "", text);
+                self.is_stuck = true;
                 return false;
             }
             Some(it) => it.count,

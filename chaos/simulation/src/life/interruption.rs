@@ -16,7 +16,7 @@ use crate::operator::{self, Operator};
 use crate::random::{self, chance, pick, seconds};
 use crate::scenario::SETTLE_LIMIT;
 
-use super::application;
+use super::{Derailed, application};
 
 /// An agent that has just started waits for its peers before it updates services.
 const RESUMPTION: Duration = Duration::from_secs(8);
@@ -78,7 +78,7 @@ async fn attempt(command: &Command) -> (Report, Vec<&'static str>) {
     (report, application::unreplicated())
 }
 
-pub(super) async fn run(command: &Command, is_struck: bool) -> Ending {
+pub(super) async fn run(command: &Command, is_struck: bool) -> Result<Ending, Derailed> {
     let mut running = std::pin::pin!(attempt(command));
     let (mut ended, mut struck) = (None, None);
     if is_struck {
@@ -99,7 +99,7 @@ pub(super) async fn run(command: &Command, is_struck: bool) -> Ending {
         None => running.await,
     };
     let ending = Ending { report, fault: struck, is_repeated: false, unreplicated };
-    if struck.is_some() { recover(command, ending).await } else { ending }
+    if struck.is_some() { recover(command, ending).await } else { Ok(ending) }
 }
 
 fn choose_fault() -> Fault {
@@ -118,7 +118,7 @@ fn choose_fault() -> Fault {
 }
 
 /// Waits for the cluster, and follows the advice of the error, and then that of status.
-async fn recover(command: &Command, ending: Ending) -> Ending {
+async fn recover(command: &Command, ending: Ending) -> Result<Ending, Derailed> {
     sleep(RESUMPTION).await;
     within(SETTLE_LIMIT / 3, settled::is_quiet).await.ok();
     let mut reports = Vec::new();
@@ -126,18 +126,23 @@ async fn recover(command: &Command, ending: Ending) -> Ending {
         let report = operator::obey(next).await;
         let advice = ending.report.error().unwrap_or_default();
         let outcome = report.result().map_err(|why| format!("after the advice '{advice}', {why}"));
-        history().judge(Check::AdviceWorks, command.project, outcome);
+        if !history().judge(Check::AdviceWorks, command.project, outcome) {
+            return Err(Derailed);
+        }
         reports.push(report);
     }
     let mut operator = Operator::default();
     within(SETTLE_LIMIT, async || operator.follow_status().await).await.ok();
+    if operator.is_stuck {
+        return Err(Derailed);
+    }
     reports.append(&mut operator.reports);
     let finishes = |report: &Report| {
         report.outcome == Outcome::Done
             && history().actions[report.number].effects.has(Effect::Redefine)
     };
-    match reports.into_iter().rfind(finishes) {
+    Ok(match reports.into_iter().rfind(finishes) {
         Some(report) => Ending { report, is_repeated: true, unreplicated: Vec::new(), ..ending },
         None => ending,
-    }
+    })
 }

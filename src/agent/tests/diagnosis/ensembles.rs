@@ -2,6 +2,7 @@
 
 use flocker_documents::finding::Kind;
 use flocker_gossip::map::{Edit, NodeChange};
+use flocker_transfers::pairs::set_stopped;
 
 use crate::agent::wiring::testing::{TestCluster, TestNode};
 use crate::api::{Availability, Operations as _, ServiceState};
@@ -36,6 +37,20 @@ async fn a_command_is_advised_only_if_it_spreads_the_members() {
         mark(Availability::Active).await;
         assert_eq!(advice(node).await.as_deref(), Some("flocker rebalance"), "{file}");
     }
+}
+
+#[tokio::test]
+async fn no_move_is_advised_while_a_stopped_member_keeps_the_others_from_moving() {
+    let cluster = TestCluster::with_containers(2).await;
+    let node = &cluster.nodes[0];
+    let cordon = NodeChange::Availability(Availability::Cordoned);
+    node.cx.map.edit([Edit::ChangeNode(cluster.nodes[1].cx.me, cordon)]).unwrap();
+    cluster.converge().await;
+    cluster.up(&format!("services: {{a: {MEMBER}, b: {MEMBER}, c: {MEMBER}}}")).await;
+    cluster.settle().await;
+    set_stopped(&node.cx, &node.service("c"), true).await.unwrap();
+    cluster.until_state("c", ServiceState::Stopped).await;
+    assert_eq!(advice(node).await, None);
 }
 
 #[tokio::test]
