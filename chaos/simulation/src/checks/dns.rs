@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use flocker::api::Liveness;
+use flocker::api::{Availability, Liveness};
 use flocker_base::sync::locked;
 use flocker_simulator::now;
 
@@ -53,7 +53,7 @@ pub(crate) fn on_update(node: usize, addresses: &str) {
     addresses.clone_into(&mut locked(&RECORDS));
 }
 
-/// The records come to be the live nodes.
+/// The records come to be the live nodes that are not drained.
 pub(crate) async fn verify() {
     let first = cluster::first();
     let is_unused = locked(&RECORDS).is_empty();
@@ -62,7 +62,11 @@ pub(crate) async fn verify() {
     }
     let are_current = async || {
         let mut nodes = settled::status(first).await?.nodes;
-        nodes.retain(|node| node.liveness == Liveness::Live);
+        nodes.retain(|node| {
+            let is_drained =
+                matches!(node.availability, Availability::Drained | Availability::Retired);
+            node.liveness == Liveness::Live && !is_drained
+        });
         let is_live =
             |machine: &&Machine| nodes.iter().any(|node| node.name.as_str() == machine.name);
         let live = cluster::machines().into_iter().filter(is_live);
