@@ -75,7 +75,7 @@ pub(crate) enum Check {
     /// Only a deployment or a route command opens a restricted path, or takes a route away.
     AccessAsModelled,
     /// `deploy --check` accepts a file if and only if `deploy` does.
-    CheckAgrees,
+    DryRunAgrees,
 }
 
 pub(crate) fn on_start(container: &Container) {

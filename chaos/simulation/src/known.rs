@@ -27,20 +27,20 @@ const WAY_BACK: &[Check] = &[Check::WayBackAsModelled];
 const CHANGE: &[Check] = &[Check::ChangeAsModelled];
 const ACCESS: &[Check] = &[Check::AccessAsModelled];
 const ADVICE: &[Check] = &[Check::AdviceWorks];
-const DATA: &[Check] = &[Check::NoDataLost];
+const DATA: &[Check] = &[Check::NoDataLost, Check::ReplicaDataKept];
 
 /// The rollback refuses, or gives the code of another release. If that has the same code, it has an older row.
 const SKIPS_A_RELEASE: &[&str] =
     &["no restore point from before its last release", ": the service ", "(that is an older row)"];
 const RUNS_THE_FAILED_RELEASE: &[&str] =
-    &["exited with code 1", "it fails with no end", "does not serve", "runs the code"];
+    &["exited with code 1", "no end", "does not serve", "runs the code"];
 
 #[rustfmt::skip]
 const ALL: &[KnownFault] = &[
     // Going back.
     known("the undo of a repeated rollback returns the half-finished state", WAY_BACK,
         &["undo: ", "[of a command that was repeated]"], &["(that is an older row)", "has the schema"]),
-    known("a point has the release that was wanted, and not the one that ran", WAY_BACK,
+    known("a point has the release that was wanted, and not the one that ran", &[Check::WayBackAsModelled, Check::AdviceWorks],
         &["[the point follows a failed release]"], RUNS_THE_FAILED_RELEASE),
     known("a data rollback skips a release that started no new code", WAY_BACK,
         &["data rollback", "[of a release that started no new code]"], SKIPS_A_RELEASE),
@@ -73,14 +73,14 @@ const ALL: &[KnownFault] = &[
         &["a valid file", "belongs to project blog"], &["which does not share it"]),
     known("an override file cannot add a rule to a route", CHANGE,
         &["with an override"], &["assign each route once"]),
-    known("--check accepts a service whose definition is too large", &[Check::CheckAgrees],
+    known("--check accepts a service whose definition is too large", &[Check::DryRunAgrees],
         &["--check has success"], &["is too large"]),
     known("the drill of a restricted site gets no route", ADVICE,
         &["drill: the advised"], &["route add http://copy.test site' had exit 2"]),
     // Machines.
     known("a master that has lost a volume starts on the copy in its other storage", DATA,
-        &["FAULT lost volume, beside a copy in its other storage"], &["and found the data of"]),
-    known("a member starts on an older copy of its pool", &[Check::NoDataLost, Check::ReplicaDataKept],
+        &["FAULT lost volume, beside a copy in its other storage"], &["and found the data of", "the replica discards"]),
+    known("a member starts on an older copy of its pool", DATA,
         &["FAULT older pool"], &["the member", "the replica discards"]),
     known("status does not see a disk without inodes", &[Check::FaultReported],
         &["'no inodes'"], &["does not name the disk"]),

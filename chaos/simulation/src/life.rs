@@ -33,7 +33,7 @@ pub(crate) const CHECKS: [Check; 6] = [
     Check::ChangeAsModelled,
     Check::WayBackAsModelled,
     Check::AccessAsModelled,
-    Check::CheckAgrees,
+    Check::DryRunAgrees,
 ];
 const PATIENCE: Duration = Duration::from_secs(90);
 /// How long a project that has come to rest may still take to be as expected.

@@ -89,7 +89,7 @@ impl Command {
         let number =
             history().begin(self.name, self.project, Effects::of(&self.line), text.clone());
         data::on_command(number);
-        let mut watch = Watch::new(number, self.promise);
+        let mut watch = Watch::new(number, self.via.index, self.promise);
         let running = timeout(self.patience, Client::start(self.via, &self.line).finish());
         let Ok(Finished { code, stdout, stderr }) = watch.during(running).await else {
             let mut history = history();

@@ -154,12 +154,13 @@ impl Operator {
         let is_given = |(kind, line): &(ProblemKind, String)| {
             advice.iter().any(|(problem, other)| problem.kind == *kind && other == line)
         };
-        let has_worked = self.attempts.extract_if(.., |key, _| !is_given(key));
-        for _ in has_worked.filter(|((_, line), it)| {
-            !is_reading(line) && it.count <= MAX_ATTEMPTS && it.error.is_none()
-        }) {
-            history().hold(Check::AdviceWorks);
-        }
+        self.attempts.retain(|key @ (_, line), attempts| {
+            let has_succeeded = attempts.count <= MAX_ATTEMPTS && attempts.error.is_none();
+            if !is_given(key) && has_succeeded && !is_reading(line) {
+                history().hold(Check::AdviceWorks);
+            }
+            is_given(key)
+        });
         let mut pending = None;
         for (problem, line) in advice {
             if self.follow(problem, &line).await {

@@ -12,7 +12,7 @@ use super::{Check, STOPPING};
 use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Loss, Write, history};
-use crate::projects::{Service, servers};
+use crate::projects::{STORE, Service, servers};
 
 #[cfg(test)]
 mod tests;
@@ -130,7 +130,7 @@ pub(crate) fn verify(members: &[usize]) {
             Ok(explanation) => {
                 match explanation {
                     Explanation::Failover | Explanation::Exact(_) => {
-                        history.hold(Check::NoDataLost)
+                        history.hold(Check::NoDataLost);
                     }
                     _ => history.excuse(Check::NoDataLost),
                 }
@@ -210,9 +210,13 @@ fn request_for(
     let target = |number| history.targets.get(&(number, service));
     // A volume has an empty state to return to if a command has emptied it, or an outage has delayed its first snapshot.
     let first = history.writes.iter().find(|it| it.volume == last.volume).unwrap_or(last);
-    let is_first_snapshot_late = history
-        .causes(Effect::Outage, "", first.at, first.at + REPLICATION_LAG)
-        .any(|fault| fault.effects.nodes.contains(&first.node));
+    let is_first_snapshot_late = if service.project == STORE {
+        // Its members take snapshots only every five minutes, and a replica may have none but the first.
+        history.causes(Effect::Outage, "", first.at, next.at).next().is_some()
+    } else {
+        let mut outages = history.causes(Effect::Outage, "", first.at, first.at + REPLICATION_LAG);
+        outages.any(|fault| fault.effects.nodes.contains(&first.node))
+    };
     let was_emptied = |action: &Action| {
         [Effect::Overwrite, Effect::Delete].into_iter().any(|effect| {
             let mut commands =

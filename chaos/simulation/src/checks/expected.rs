@@ -12,7 +12,7 @@ use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Outcome, history};
 use crate::operations::catalog::BROKEN_RELEASE;
-use crate::projects::{self, PRIMARY, REPLICA, Service, servers};
+use crate::projects::{self, PRIMARY, REPLICA, STORE, Service, servers};
 
 fn is_good_deployment(action: &Action) -> bool {
     action.effects.has(Effect::Deploy) && action.name != BROKEN_RELEASE
@@ -33,8 +33,14 @@ fn last_success(history: &History, project: &str, is_meant: impl Fn(&Action) -> 
 /// Whether a command may have had this effect on a service, which no later command has undone for certain.
 fn lasts(effect: Effect, service: Service, undoes: impl Fn(&Action) -> bool) -> bool {
     let history = history();
-    let since = last_success(&history, service.project, undoes);
-    history.causes_on(effect, service, since).next().is_some()
+    let mut commands = history.causes_on(effect, service, Duration::ZERO);
+    commands.any(|command| {
+        // Commands on the two sides of one outage do not know of each other, and either may win.
+        let outages = history.causes(Effect::Outage, "", command.ended, command.ended);
+        let known_at = outages.map(|outage| outage.ended).max().unwrap_or_default();
+        let undone_at = last_success(&history, service.project, &undoes);
+        undone_at <= history.effective_until(command).max(known_at)
+    })
 }
 
 fn may_be_stopped(service: Service) -> bool {
@@ -105,11 +111,12 @@ fn has_lost_volume(project: &str, status: &Status) -> bool {
     own.any(|volume| has_lost_master(volume, status))
 }
 
-/// Whether a release may have to wait for ever: for a lost master, or for a member that an operator has stopped.
+/// Whether a release may have to wait for ever: for a lost master, or for a member that is stopped or broken.
 pub(crate) fn may_hold_up_release(problem: &Problem, status: &Status) -> bool {
     let is_named = |project: &&str| problem.entry.text.contains(&format!("project {project}"));
     projects::ALL.into_iter().filter(is_named).any(|project| {
         has_lost_volume(project, status)
+            || (project == STORE && may_be_broken(project))
             || servers(project).any(|own| own.is_member() && may_be_stopped(own))
     })
 }

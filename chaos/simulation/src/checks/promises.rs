@@ -39,6 +39,8 @@ pub(crate) enum Promise {
 pub(crate) struct Watch {
     number: usize,
     action: Action,
+    /// The node that has got the command.
+    via: usize,
     promise: Option<Promise>,
     /// Until it has been seen to hold.
     pending: Option<Promise>,
@@ -48,11 +50,12 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(number: usize, promise: Option<Promise>) -> Self {
+    pub(crate) fn new(number: usize, via: usize, promise: Option<Promise>) -> Self {
         let action = history().actions[number].clone();
         Self {
             number,
             action,
+            via,
             promise,
             pending: promise,
             dissenters: (0..cluster::machines().len()).collect(),
@@ -150,10 +153,17 @@ impl Watch {
             self.dissenters.push(node);
         }
         let is_out_of_reach = |node: &usize| {
-            let since = data::disturbed_since(&history, &[*node], ended).min(began);
-            let mut faults = history.causes(Effect::Fault, "", since, now());
+            let has_fault = |node: usize| {
+                let since = data::disturbed_since(&history, &[node], ended).min(began);
+                let mut faults = history.causes(Effect::Fault, "", since, now());
+                faults.any(|fault| fault.effects.nodes.contains(&node))
+            };
+            // A node that is cut off cannot tell the drained node from a dead one.
+            let seems_dead = matches!(promise, Promise::Drained(_)) && has_fault(self.via);
             history.is_gone(*node, now())
-                || (outlasts_lease && faults.any(|fault| fault.effects.nodes.contains(node)))
+                || history.is_gone(self.via, now())
+                || (outlasts_lease && has_fault(*node))
+                || seems_dead
         };
         if !self.dissenters.is_empty() && self.dissenters.iter().all(is_out_of_reach) {
             return history.excuse(Check::SuccessHappened);

@@ -19,8 +19,8 @@ pub(super) fn verify(number: usize, output: &str) {
     let mut history = history();
     let action = history.actions[number].clone();
     let project = action.project;
-    let first_loss = |service: Service| {
-        history.losses.iter().find(|loss| {
+    let last_loss = |service: Service| {
+        history.losses.iter().rfind(|loss| {
             let next = &history.writes[loss.next];
             next.at >= action.began && next.service == service
         })
@@ -33,7 +33,7 @@ pub(super) fn verify(number: usize, output: &str) {
         output.lines().filter(names).any(|line| NOT_RESTORED.iter().any(|it| line.contains(it)))
     };
     let losses: Vec<&Loss> =
-        servers(project).filter(|service| !is_disclaimed(service)).filter_map(first_loss).collect();
+        servers(project).filter(|service| !is_disclaimed(service)).filter_map(last_loss).collect();
     if losses.is_empty() {
         return;
     }

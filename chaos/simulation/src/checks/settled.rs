@@ -60,6 +60,12 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
     let first = status(cluster::first()).await?;
     for machine in members(&first) {
         let report = machine.client().status_report().await.map_err(|error| error.to_string())?;
+        if outline(&report.status) != outline(&first) {
+            return Err(format!(
+                "{} and the first node list other nodes or services",
+                machine.name
+            ));
+        }
         is_true(&report.status).map_err(|why| format!("on {}: {why}", machine.name))?;
         if let Some(problem) =
             report.problems.iter().find(|problem| problem.kind == ProblemKind::ReleaseIncomplete)
@@ -81,6 +87,12 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
         }
     }
     Ok(first)
+}
+
+/// What every node must come to agree on.
+fn outline(status: &Status) -> BTreeSet<String> {
+    let nodes = status.nodes.iter().map(|node| format!("{} {:?}", node.name, node.availability));
+    nodes.chain(status.services.iter().map(|service| service.id.to_string())).collect()
 }
 
 fn is_true(status: &Status) -> Result<(), String> {
@@ -259,7 +271,7 @@ pub(crate) async fn probe_late_reports() -> Result<(), String> {
     match during?.filter(|_| is_judged).as_deref() {
         Some([]) => history().hold(Check::NoFalseOutage),
         Some([problem, ..]) => {
-            history().violate(Check::NoFalseOutage, "", problem.entry.text.clone())
+            history().violate(Check::NoFalseOutage, "", problem.entry.text.clone());
         }
         None => history().excuse(Check::NoFalseOutage),
     }

@@ -87,17 +87,23 @@ impl Site {
 
     /// Fails with a path that has changed without being named. Each is reported once.
     pub(super) fn verify(&mut self, routes: &Routes, is_served: bool) -> Result<(), String> {
-        let opened =
-            self.restricted.extract_if(.., |url| routes.access(*url) == Access::Open).last();
+        let opened = remove_where(&mut self.restricted, |url| routes.access(url) == Access::Open);
         if let Some(url @ (host, path)) = opened {
             let how = if routes.has(url) { "by its own route" } else { "by a shorter route" };
             return Err(format!("the restricted path {host}{path} is open {how}"));
         }
-        let lost = self.added.extract_if(.., |url| is_served && !routes.has(*url)).last();
+        let lost = remove_where(&mut self.added, |url| is_served && !routes.has(url));
         lost.map_or(Ok(()), |(host, _)| {
             let has_restriction = self.restricted.iter().any(|(own, _)| *own == host);
             let detail = if has_restriction { ", whose other path is restricted" } else { "" };
             Err(format!("the added route is gone from {host}{detail}"))
         })
     }
+}
+
+/// Returns one of those that it has removed.
+fn remove_where(urls: &mut BTreeSet<Url>, is_meant: impl Fn(Url) -> bool) -> Option<Url> {
+    let first = urls.iter().copied().find(|url| is_meant(*url));
+    urls.retain(|url| !is_meant(*url));
+    first
 }

@@ -50,7 +50,7 @@ impl Life {
         let saver = saver_start();
         let command = self.command(WIKI, &format!("deploy {files} --remove-orphans --wait"));
         let is_struck = self.release > 0 && file.defect.is_none() && self.is_struck();
-        let ending = interruption::run(&command, is_struck).await?;
+        let ending = interruption::run(&command, is_struck, "").await?;
         let context = ending.context();
         if ending.fault.is_none() {
             self.judge_acceptance(&file, checked.as_ref(), &ending.report)?;
@@ -104,7 +104,7 @@ impl Life {
             let outcome = agrees
                 .then_some(())
                 .ok_or(format!("--check has {verdict}, and the deployment {error}"));
-            history().judge(Check::CheckAgrees, WIKI, outcome);
+            history().judge(Check::DryRunAgrees, WIKI, outcome);
         }
         if is_rightly_refused || (!is_refused && report.error().is_some() == file.defect.is_some())
         {

@@ -328,7 +328,7 @@ impl File {
             Some(Guard::Password) => rule["basic-auth"] = json!("staff"),
             Some(Guard::Addresses) => rule["allow"] = json!(["10.0.0.0/8"]),
             None if self.shares_host && (host, path) == (HOSTS[0], "") => {
-                rule["share-with"] = json!([GUEST])
+                rule["share-with"] = json!([GUEST]);
             }
             None => return rule["url"].take(),
         }

@@ -78,7 +78,12 @@ async fn attempt(command: &Command) -> (Report, Vec<&'static str>) {
     (report, application::unreplicated())
 }
 
-pub(super) async fn run(command: &Command, is_struck: bool) -> Result<Ending, Derailed> {
+/// `context` says what is special about the command, for a violation.
+pub(super) async fn run(
+    command: &Command,
+    is_struck: bool,
+    context: &str,
+) -> Result<Ending, Derailed> {
     let mut running = std::pin::pin!(attempt(command));
     let (mut ended, mut struck) = (None, None);
     if is_struck {
@@ -99,7 +104,7 @@ pub(super) async fn run(command: &Command, is_struck: bool) -> Result<Ending, De
         None => running.await,
     };
     let ending = Ending { report, fault: struck, is_repeated: false, unreplicated };
-    if struck.is_some() { recover(command, ending).await } else { Ok(ending) }
+    if struck.is_some() { recover(command, ending, context).await } else { Ok(ending) }
 }
 
 fn choose_fault() -> Fault {
@@ -118,14 +123,15 @@ fn choose_fault() -> Fault {
 }
 
 /// Waits for the cluster, and follows the advice of the error, and then that of status.
-async fn recover(command: &Command, ending: Ending) -> Result<Ending, Derailed> {
+async fn recover(command: &Command, ending: Ending, context: &str) -> Result<Ending, Derailed> {
     sleep(RESUMPTION).await;
     within(SETTLE_LIMIT / 3, settled::is_quiet).await.ok();
     let mut reports = Vec::new();
     if let Some(next) = operator::next_after(command, &ending.report) {
         let report = operator::obey(next).await;
         let advice = ending.report.error().unwrap_or_default();
-        let outcome = report.result().map_err(|why| format!("after the advice '{advice}', {why}"));
+        let outcome =
+            report.result().map_err(|why| format!("after the advice '{advice}', {why}{context}"));
         if !history().judge(Check::AdviceWorks, command.project, outcome) {
             return Err(Derailed);
         }

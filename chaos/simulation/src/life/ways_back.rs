@@ -125,7 +125,7 @@ impl Life {
         let project = if line.contains("-p ") { "" } else { WIKI };
         let yes = if line.starts_with("rollback") { " --yes" } else { "" };
         let command = self.command(project, &format!("{line}{yes}"));
-        let ending = interruption::run(&command, self.is_struck()).await?;
+        let ending = interruption::run(&command, self.is_struck(), &context).await?;
         let context = context + &ending.context();
         let present = if ending.fault.is_some() { &before } else { &self.present };
         let returned = if has_data {
@@ -227,7 +227,7 @@ impl Life {
         let has_data = !volumes.is_empty() && chance(0.7);
         let before = self.moment();
         let line = format!("rollback {name} --yes{}", if has_data { " --data" } else { "" });
-        let ending = interruption::run(&self.command(WIKI, &line), self.is_struck()).await?;
+        let ending = interruption::run(&self.command(WIKI, &line), self.is_struck(), "").await?;
         let context = ending.context();
         if ending.fault.is_none() && ending.report.outcome != Outcome::Done {
             return self.judge_failure(&ending, &Moment::default(), &context).await;
