@@ -249,6 +249,50 @@ async fn other_nodes_finish_a_release_and_leave_later_edits_alone() {
     assert!(states(node).await.starts_with("3 deploy modified"));
 }
 
+/// Cuts a node off just after its map has these versions. Its map keeps changing until then, so that it pauses
+/// between pushes, and its answer to an edit usually leaves before the edit does.
+async fn cut_off_after_edit(cluster: &TestCluster, master: usize, expected: &str) {
+    let node = &cluster.nodes[master];
+    let unused = flocker_base::VolumeId::from_bytes([9; 16]);
+    let mut ticks = 0_u32;
+    while versions(node) != expected {
+        if ticks.is_multiple_of(4) {
+            let policy = Policy { off: ticks.is_multiple_of(8), ..Policy::default() };
+            node.cx.map.edit_annotated(&[], &[BACKUP_POLICY.set(&unused, &policy)]).unwrap();
+        }
+        ticks += 1;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    cluster.cut_off(master);
+}
+
+#[tokio::test]
+async fn a_release_is_not_applied_while_only_a_lost_master_has_its_edit() {
+    let cluster = start(3, &["db"]).await;
+    for round in 2..10 {
+        let [master, author, _] = roles(&cluster);
+        let node = &cluster.nodes[author];
+        let (version, expected) = (round.to_string(), format!("db={round}"));
+        let cut = async {
+            cut_off_after_edit(&cluster, master, &expected).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            versions(node) != expected
+        };
+        let (_, was_lost) = tokio::join!(deploy(node, &version, &["db"]), cut);
+        if flocker_releases_core::is_applied(&node.cx.map_view(), &name("test")) {
+            assert_eq!(versions(node), expected, "the release counts as applied");
+        }
+        cluster.heal().await;
+        until_versions(node, &expected).await;
+        if was_lost {
+            return;
+        }
+        cluster.settle().await;
+    }
+    panic!("every edit left its master before the partition");
+}
+
 #[tokio::test]
 async fn a_large_release_counts_only_when_it_is_whole() {
     let all = ["a", "b", "c", "d", "e", "f"];
