@@ -78,13 +78,11 @@ impl<'a> Writer<'a> {
         amendment: Amendment,
         new: &VolumeSpec,
     ) -> Result<(), ApiError> {
-        let sent = self.send(Some(new.id), amendment).await;
-        if self.is_made(Record::Volume(name, new.id), sent)? {
-            let is_shown = |map: &MapView| {
-                map.volume(&new.id).is_none_or(|now| now.spec == *new || now.written() == *new)
-            };
-            self.cx.until_map(is_shown).await;
-        }
+        let is_shown = |map: &MapView| {
+            map.volume(&new.id).is_none_or(|now| now.spec == *new || now.written() == *new)
+        };
+        let sent = self.send_and_confirm(Some(new.id), amendment, is_shown).await;
+        self.is_made(Record::Volume(name, new.id), sent)?;
         Ok(())
     }
 
@@ -130,7 +128,9 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn remove(&mut self, service: &ServiceSpec) -> Result<(), ApiError> {
-        let sent = self.send(service.volume_id(), Amendment::deletion(service)).await;
+        let is_gone = |map: &MapView| map.service(&service.id).is_none();
+        let deletion = Amendment::deletion(service);
+        let sent = self.send_and_confirm(service.volume_id(), deletion, is_gone).await;
         if self.is_made(Record::Service(&service.name, service.volume_id()), sent)? {
             forget_traces(self.cx, service.id).await?;
         }
@@ -203,12 +203,26 @@ impl<'a> Writer<'a> {
         amendment: Amendment,
         new: &ServiceSpec,
     ) -> Result<(), Unmade> {
-        self.send(volume, amendment).await?;
         let is_shown = |map: &MapView| {
             map.service(&new.id).is_none_or(|now| now.spec == *new || now.written() == *new)
         };
+        self.send_and_confirm(volume, amendment, is_shown).await
+    }
+
+    /// A master answers before it passes its edit on, and may be cut off in between. Its successor then has the old
+    /// record, so a release repeats an edit that this node's map does not show.
+    async fn send_and_confirm(
+        &self,
+        volume: Option<VolumeId>,
+        amendment: Amendment,
+        is_shown: impl Fn(&MapView) -> bool + Copy + Send + Sync,
+    ) -> Result<(), Unmade> {
+        self.send(volume, amendment).await?;
         self.cx.until_map(is_shown).await;
-        Ok(())
+        if self.mode == Mode::Standalone || is_shown(&self.cx.map_view()) {
+            return Ok(());
+        }
+        Err(Unmade::Postponed("its master has not passed the edit on".to_owned()))
     }
 
     async fn send(&self, volume: Option<VolumeId>, amendment: Amendment) -> Result<(), Unmade> {
