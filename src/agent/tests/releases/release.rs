@@ -724,6 +724,34 @@ async fn a_rival_brings_no_service_back_that_an_operator_has_removed() {
     assert!(states(node).await.starts_with("2 deploy modified"));
 }
 
+/// One side of a partition deploys `extra`, and then the other removes `worker` without a release.
+async fn with_removal_beside_release() -> TestCluster {
+    let cluster = start(2, &["web", "worker"]).await;
+    cluster.isolate(1).await;
+    deploy(&cluster.nodes[0], "1", &["web", "worker", "extra"]).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.nodes[1].api.remove_service(name("worker")).await.unwrap();
+    cluster.heal().await;
+    until_versions(&cluster.nodes[0], "extra=1 web=1").await;
+    cluster
+}
+
+#[tokio::test]
+async fn down_removes_a_service_that_was_added_beside_the_removal_of_another() {
+    let cluster = with_removal_beside_release().await;
+    let node = &cluster.nodes[0];
+    down(node, false).await;
+    assert_eq!(versions(node), "");
+}
+
+#[tokio::test]
+async fn a_deployment_owns_a_service_that_was_added_beside_the_removal_of_another() {
+    let cluster = with_removal_beside_release().await;
+    let node = &cluster.nodes[0];
+    deploy(node, "2", &["web"]).await;
+    until_versions(node, "web=2").await;
+}
+
 #[tokio::test]
 async fn a_waiting_release_does_not_undo_a_down_through_an_older_node() {
     let cluster = start(3, &["db"]).await;
