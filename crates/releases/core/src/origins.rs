@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::map::{Listed, MapView};
-use flocker_model::ServiceSpec;
+use flocker_model::{ProjectSpec, ServiceSpec};
 use flocker_plan::deploy::project::unit;
 
 use crate::definitions::{Definitions, owns};
@@ -76,6 +76,38 @@ pub fn renamed(view: &MapView, project: &Name) -> Vec<(Name, ServiceSpec)> {
         (origin.name != service.name).then(|| (origin.key, service.spec.clone()))
     });
     renamed.collect()
+}
+
+/// A project's record with the services of its newest release that exist, but that no record lists. `None`
+/// if there are none.
+///
+/// The list of services is one value in the map. A `service rm` on the other side of a partition writes all
+/// of it without a release, and can so drop the services that a release has added meanwhile.
+pub fn repaired_record(view: &MapView, project: &Name) -> Option<ProjectSpec> {
+    let listed = &view.project(project)?.spec;
+    let newest = released(view, project).into_iter().next()?;
+    let is_unlisted = |spec: &ServiceSpec| {
+        view.service(&living_id(view, spec.id)).is_some_and(|found| {
+            found.name == spec.name && !view.projects().any(|any| owns(any, found))
+        })
+    };
+    let mut record = listed.clone();
+    for (key, name) in &newest.project.services {
+        if record.services.contains_key(key)
+            || !newest.specs().any(|spec| unit(spec) == name && is_unlisted(spec))
+        {
+            continue;
+        }
+        record.services.insert(key.clone(), name.clone());
+        if let Some(mut endpoints) = newest.project.endpoints.get(key).cloned() {
+            // Its ports have been free for others to publish.
+            let all = view.projects().flat_map(|any| any.spec.endpoints.values());
+            let taken: Vec<_> = all.flat_map(|other| &other.ports).collect();
+            endpoints.ports.retain(|port| !taken.iter().any(|other| other.overlaps(port)));
+            record.endpoints.entry(key.clone()).or_insert(endpoints);
+        }
+    }
+    (record != *listed).then_some(record)
 }
 
 /// Whether another project claims a service too, and the releases do not show that it is this one's.

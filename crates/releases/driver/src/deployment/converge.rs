@@ -14,11 +14,14 @@ use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_records::nodes::is_removed;
+use flocker_releases_core::origins;
 use flocker_releases_core::passes::{self, Work};
 use flocker_releases_core::target::Target;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+
+use super::projects;
 
 mod pass;
 
@@ -104,10 +107,17 @@ pub(super) fn delay(view: &MapView, project: &Name) -> Option<String> {
     ))
 }
 
-/// Tries to finish the current release. One that cannot be applied must not block the one that replaces it.
+/// Tries to finish the current release, and to return the services that the project's record has lost. A
+/// release that cannot be applied must not block the one that replaces it.
 pub(super) async fn before_release(cx: &Arc<Context>, project: &Name) {
     if let Err(error) = run(cx, project, false).await {
         tracing::warn!(%project, %error, "the previous release cannot be applied");
+    }
+    let repaired = origins::repaired_record(&cx.map_view(), project);
+    if let Some(record) = repaired
+        && let Err(error) = Box::pin(projects::write(cx, &record, None)).await
+    {
+        tracing::warn!(%project, %error, "cannot return its services to the project");
     }
 }
 

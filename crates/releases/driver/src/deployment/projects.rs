@@ -32,6 +32,7 @@ use flocker_plan::model::Decode as _;
 use flocker_records::annotations::PROJECT;
 use flocker_records::lifecycle::{named, schedule};
 use flocker_records::projects;
+use flocker_releases_core::origins;
 
 use super::project_changes::{
     add_fields, add_mounts, add_superseded, made, mark_changes, other_changes, planned_removal,
@@ -131,6 +132,13 @@ impl<'a> Setting<'a> {
         let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
         let is_adopter = request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless);
         let mut mesh = mesh(cx, |name| !is_adopter || *name == project.name);
+        // Plans and checks come before the operation that stores the repair.
+        if let Some(repaired) = origins::repaired_record(&view, &project.name)
+            && let Some(own) = mesh.projects.iter_mut().find(|own| own.name == project.name)
+        {
+            own.services = repaired.services;
+            own.endpoints = repaired.endpoints;
+        }
         let mut history = PROJECT.get(&view, &project.name)?;
         let warning =
             application::check(request, directory, &mesh, &history.clone().unwrap_or_default())?;
