@@ -19,6 +19,7 @@ use crate::machine::containers::KILLED;
 use crate::machine::{Machine, Shortage};
 use crate::random::{chance, pick, seconds, try_pick};
 
+pub(crate) const PARTITION: &str = "partition";
 pub(crate) const KILLED_CLIENT: &str = "killed client";
 /// The loss of a node while status shows no problem.
 pub(crate) const PROBE: &str = "failover probe";
@@ -88,7 +89,7 @@ pub(crate) const ALL: [Fault; 18] = [
         },
     },
     AGENT_PAUSE,
-    fault("partition", |machine| cut(&[machine, partner(machine)], &machines(), 1.0)),
+    fault(PARTITION, |machine| cut(&[machine, partner(machine)], &machines(), 1.0)),
     fault("broken link", |machine| cut(&[machine], &[partner(machine)], 1.0)),
     fault("one-way link", |machine| {
         let to = partner(machine).address();

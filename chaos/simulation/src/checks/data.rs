@@ -35,6 +35,8 @@ enum Explanation {
     Exact(usize),
     /// The command with this number has given some state from before it.
     Earlier(usize),
+    /// The two sides of a partition have each created the volume.
+    RivalVolume,
     /// One of the two containers ran on a node that was declared gone.
     GoneNode,
 }
@@ -173,11 +175,18 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
     };
     let all_nodes =
         Vec::from_iter(history.actions.iter().flat_map(|action| action.effects.nodes.clone()));
+    let created = history.writes.iter().find(|it| it.volume == last.volume).unwrap_or(last).started;
+    let is_rival = next.volume != last.volume
+        && next.previous.is_none()
+        && history
+            .causes(Effect::Outage, "", created, created)
+            .any(|it| it.ended + STOPPING >= next.started);
     let is_gone = history.is_gone(last.node, next.at) || history.is_gone(next.node, next.at);
     is_failover(&[last.node, next.node])
         .then_some(Explanation::Failover)
         .or(request)
         .or(is_failover(&all_nodes).then_some(Explanation::ThirdNode))
+        .or(is_rival.then_some(Explanation::RivalVolume))
         .or(is_gone.then_some(Explanation::GoneNode))
         .ok_or_else(|| {
             let kind = if last.service.is_member() { "the member " } else { "" };
@@ -230,7 +239,12 @@ fn request_for(
     };
     // A deleted volume is replaced by another, even if a container that was starting has still written to it.
     let deletion = history
-        .numbered_causes(Effect::Delete, service.project, first.started, next.at)
+        .numbered_causes(
+            Effect::Delete,
+            service.project,
+            first.started.saturating_sub(STOPPING),
+            next.at,
+        )
         .find(|_| next.previous.is_none() && next.volume != last.volume);
     let exact =
         unspent(Effect::SetBack).find(|(number, _)| target(*number) == Some(&next.previous));
@@ -245,7 +259,10 @@ fn request_for(
 fn verify_kept(history: &mut History, loss: Loss, explanation: Explanation, members: &[usize]) {
     let last = history.writes[loss.last].clone();
     let is_deletion = |command: usize| history.actions[command].effects.has(Effect::Delete);
-    if members.is_empty() || matches!(explanation, Explanation::Exact(it) if is_deletion(it)) {
+    if members.is_empty()
+        || explanation == Explanation::RivalVolume
+        || matches!(explanation, Explanation::Exact(it) if is_deletion(it))
+    {
         return;
     }
     let is_lost_with_disk = history

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::{Check, STOPPING, data, restored};
 use crate::cluster::{self, TICK};
 use crate::effects::Effect;
+use crate::faults::PARTITION;
 use crate::history::{Action, Outcome, history};
 use crate::machine::containers::Container;
 use crate::operations::SET_UP;
@@ -153,17 +154,14 @@ impl Watch {
             self.dissenters.push(node);
         }
         let is_out_of_reach = |node: &usize| {
-            let has_fault = |node: usize| {
-                let since = data::disturbed_since(&history, &[node], ended).min(began);
-                let mut faults = history.causes(Effect::Fault, "", since, now());
-                faults.any(|fault| fault.effects.nodes.contains(&node))
-            };
-            // A node that is cut off cannot tell the drained node from a dead one.
-            let seems_dead = matches!(promise, Promise::Drained(_)) && has_fault(self.via);
-            history.is_gone(*node, now())
-                || history.is_gone(self.via, now())
-                || (outlasts_lease && has_fault(*node))
-                || seems_dead
+            let ends = [self.via, *node];
+            let since = data::disturbed_since(&history, &ends, ended).min(began);
+            let is_cut_off = history.causes(Effect::Fault, "", since, now()).any(|fault| {
+                let inside = ends.iter().filter(|end| fault.effects.nodes.contains(end)).count();
+                // A partition leaves the nodes of one side connected.
+                inside == 1 || (inside == 2 && fault.name != PARTITION)
+            });
+            ends.iter().any(|end| history.is_gone(*end, now())) || (outlasts_lease && is_cut_off)
         };
         if !self.dissenters.is_empty() && self.dissenters.iter().all(is_out_of_reach) {
             return history.excuse(Check::SuccessHappened);

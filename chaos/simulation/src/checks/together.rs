@@ -13,6 +13,9 @@ use crate::projects::SHOP;
 /// A node on which an instance has kept failing is left out for a while.
 const FOLLOW_LIMIT: Duration = Duration::from_secs(90);
 
+/// The interval of snapshots, and a margin.
+const CURRENT_MILLIS: u64 = 6000;
+
 /// The nodes on which the shop serves.
 pub(super) fn nodes() -> BTreeSet<usize> {
     let all = cluster::containers().into_iter();
@@ -56,5 +59,11 @@ pub(crate) async fn can_fail_over_whole(status: &Status) -> bool {
         .iter()
         .map(|volume| volume.replicas.iter().map(|replica| &replica.node).collect())
         .collect();
-    nodes().len() == 1 && replicas.len() == 1 && volumes.iter().all(|volume| volume.can_fail_over)
+    // A replica that has just returned from an outage may be too far behind for one of the volumes.
+    let mut all = volumes.iter().flat_map(|volume| &volume.replicas);
+    let are_current = all.all(|replica| replica.lag_ms.is_some_and(|lag| lag <= CURRENT_MILLIS));
+    are_current
+        && nodes().len() == 1
+        && replicas.len() == 1
+        && volumes.iter().all(|volume| volume.can_fail_over)
 }

@@ -13,7 +13,7 @@ use crate::history::{Outcome, history};
 use crate::machine::Machine;
 use crate::operations::{Command, Report};
 use crate::operator::{self, Operator};
-use crate::random::{self, chance, pick, seconds};
+use crate::random::{chance, pick, seconds};
 use crate::scenario::SETTLE_LIMIT;
 
 use super::{Derailed, application};
@@ -88,7 +88,8 @@ pub(super) async fn run(
     let (mut ended, mut struck) = (None, None);
     if is_struck {
         let fault = choose_fault();
-        let (steps, length, hits_step) = (random::within(0..8), seconds(2.0..20.0), chance(0.6));
+        let (steps, length, hits_step) =
+            (pick([0, 1, 1, 2, 2, 3, 4, 5, 6, 7]), seconds(2.0..20.0), chance(0.6));
         tokio::select! {
             biased;
             result = &mut running => ended = Some(result),

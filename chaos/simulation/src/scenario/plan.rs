@@ -95,11 +95,7 @@ impl Plan {
             },
             has_address: seed % 3 == 1 || names.contains(&"address add"),
             operators: if operations.is_empty() { 0 } else { pick([1, 2, 3, 3, 4]) },
-            fault_lanes: if faults.is_empty() || !emergency.is_empty() {
-                0
-            } else {
-                pick([1, 1, 2])
-            },
+            fault_lanes: if faults.is_empty() || !emergency.is_empty() { 0 } else { pick([1, 2]) },
             length: if emergency.is_empty() { seconds(50.0..110.0) } else { seconds(25.0..80.0) },
             ending: match within(0..20) {
                 _ if !only.is_empty() => Ending::PowerLoss,
