@@ -156,7 +156,7 @@ impl Operations for AgentOperations {
         progress: mpsc::Sender<Progress>,
     ) -> Result<ServiceChanged, ApiError> {
         admission::service(&self.cx, &request.service).await?;
-        Box::pin(revisions::rollback(&self.cx, &request, &progress)).await
+        Box::pin(flocker_releases::service_rollback::run(&self.cx, &request, &progress)).await
     }
 
     async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {

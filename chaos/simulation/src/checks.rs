@@ -81,7 +81,7 @@ pub(crate) enum Check {
 pub(crate) fn on_start(container: &Container) {
     let mut history = history();
     history.releases.entry(container.release).or_insert(now());
-    history.starts.push((now(), container.service));
+    history.starts.push((now(), container.service, container.release));
     let launch = &container.launch;
     if let Some(time) = launch.environment.get("FLOCKER_SCHEDULED_AT") {
         let run = (launch.service, launch.epoch.generation, time.clone());

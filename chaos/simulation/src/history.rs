@@ -79,6 +79,8 @@ pub(crate) struct Write {
     /// When its container started.
     pub(crate) started: Duration,
     pub(crate) at: Duration,
+    /// Whether its container had been asked to stop.
+    pub(crate) is_on_exit: bool,
 }
 
 /// A container has found something else in its file than its service's last write.
@@ -114,7 +116,7 @@ pub(crate) struct History {
     /// The steps of the schedule that have run.
     pub(crate) steps: Vec<usize>,
     pub(crate) writes: Vec<Write>,
-    pub(crate) starts: Vec<(Duration, Service)>,
+    pub(crate) starts: Vec<(Duration, Service, u32)>,
     pub(crate) losses: Vec<Loss>,
     /// The commands that have accounted for a loss of a service's data. None does so twice.
     pub(crate) spent: BTreeSet<(usize, Service)>,

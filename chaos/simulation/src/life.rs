@@ -81,6 +81,7 @@ const STEPS: [(Step, &str, usize, Step); 16] = [
     (Step::Clone, "model: clone", 1, Step::TakePoint),
     (Step::Drill, "model: drill", 1, Step::BackUp),
 ];
+const DOWN: &str = "that was a down";
 const UNDO: &str = "model: undo";
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
@@ -96,8 +97,17 @@ struct LastRelease {
     before: Moment,
     /// What it has done, in the words of a violation.
     kind: &'static str,
-    /// Whether the manual promises the data from before it.
-    has_data: bool,
+    data: DefaultPoint,
+}
+
+/// Where a rollback with data goes if it names no point.
+#[derive(Clone)]
+enum DefaultPoint {
+    At(Box<Moment>),
+    /// It must refuse.
+    Refused,
+    /// That depends on a release that the model has not followed.
+    Unknown,
 }
 
 struct Life {
@@ -216,7 +226,10 @@ impl Life {
             Step::RollBack => {
                 self.last_release.as_ref().is_some_and(|it| !it.before.follows_failure)
             }
-            Step::RollBackData => self.last_release.as_ref().is_some_and(|it| it.has_data),
+            Step::RollBackData => self
+                .last_release
+                .as_ref()
+                .is_some_and(|it| !matches!(it.data, DefaultPoint::Unknown)),
             Step::RollBackToRelease => self.earlier_releases().next().is_some(),
             Step::RollBackToPoint => !self.points.is_empty(),
             Step::RollBackService => !self.revisions.is_empty(),
@@ -293,6 +306,7 @@ impl Life {
         }
         self.present.data.adopt(&seen);
         self.present.services = seen.services;
+        self.present.held_back.retain(|name, _| !self.present.services.contains_key(name));
         Ok(index)
     }
 

@@ -14,6 +14,7 @@ mod election_events;
 pub mod eligibility;
 pub mod emptying;
 pub mod executor;
+mod exits;
 mod failover;
 pub mod fence;
 mod group;

@@ -270,6 +270,11 @@ impl Choice {
             "the definitions of project {project} are from {}",
             format_time(state.saved_at)
         ));
+        if !state.definitions.is_what_ran {
+            self.notes.push(format!(
+                "the backup of project {project} does not say what ran, so this assumes the recorded release"
+            ));
+        }
         let why = inconsistency(&backups);
         self.points.push(RestoredPoint {
             project: project.clone(),

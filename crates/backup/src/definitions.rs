@@ -19,7 +19,8 @@ use flocker_protocol::api_token::TokenId;
 use flocker_protocol::backup::{Attachments, Backup};
 use flocker_protocol::link::on_thread;
 use flocker_records::annotations::{NETWORK_RANGE, SCHEDULE};
-use flocker_records::{isolation, lifecycle, projects};
+use flocker_records::{groups, isolation, lifecycle, projects};
+use flocker_releases_core::ran;
 use flocker_restic::{Call, Restic, ResticError};
 use futures_util::{StreamExt as _, stream};
 use tempfile::TempDir;
@@ -38,8 +39,39 @@ use crate::saved::{
 const DEFINITIONS: &str = "definitions.json";
 const IMAGE: &str = "image.tar";
 
-/// What this node's map has now.
+/// What a backup saves: the map's records, with each project's services as they run.
 pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
+    let (view, mut all) = (cx.map_view(), records(cx, settings));
+    all.is_what_ran = true;
+    let (mut absent, mut differs) = (Vec::new(), false);
+    for index in 0..all.services.len() {
+        let saved = &all.services[index].spec;
+        let Some((project, listed)) = all.service_owner(saved).zip(view.service(&saved.id)) else {
+            continue;
+        };
+        match ran::definition(&view, project, listed) {
+            None => absent.push(saved.id),
+            Some(spec) if spec == listed.spec => {
+                let is_unready = ran::was_never_ready(&view, project, listed);
+                all.never_ready.extend(is_unready.then_some(spec.id));
+            }
+            Some(earlier) => {
+                let mut spec = groups::restorable(&view, &earlier, saved).unwrap_or(earlier);
+                spec.stopped = saved.stopped;
+                isolation::settle(&view, &mut spec);
+                (all.services[index].spec, differs) = (spec, true);
+            }
+        }
+    }
+    if differs || !absent.is_empty() {
+        all.remove_services(&absent);
+        ran::drop_absent_dependencies(all.services.iter_mut().map(|it| &mut it.spec).collect());
+    }
+    all
+}
+
+/// What this node's map has now.
+pub(crate) fn records(cx: &Context, settings: Option<&Settings>) -> Definitions {
     let (view, mut all) = (cx.map_view(), Definitions::default());
     for project in view.projects() {
         let mut history = projects::history(&view, &project.name);
@@ -168,6 +200,10 @@ pub(crate) async fn back_up(
 ) -> Result<Backup, ApiError> {
     let (mut all, mut gaps, taken) = (capture(cx, Some(settings)), Vec::new(), cx.clock.wall());
     let saved = fingerprint(cx, settings, &all);
+    if !all.never_ready.is_empty() {
+        let running = Box::pin(flocker_releases::restore_point::running_now(cx)).await;
+        all.never_ready.retain(|service| !running.contains_key(service));
+    }
     let known = crate::snapshots(restic).await;
     record.is_missing = matches!(known, Err(ResticError::Missing(_)));
     let known = known.map_err(|error| match error {

@@ -6,14 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{
-    Condition, ContainerOptions, EngineKind, RouteSpec, ServiceSpec, VolumeSpec,
+    Condition, ContainerOptions, EngineKind, ProjectSpec, RouteSpec, ServiceSpec, VolumeSpec,
 };
 use flocker_manifest::{Deployment, ServiceDraft, route};
 use flocker_plan::deploy::placing::Placer;
-use flocker_plan::deploy::project::unit;
+use flocker_plan::deploy::project::{set_of, unit};
 use flocker_plan::deploy::{Existing, linking};
 use flocker_plan::model::Decode as _;
 use flocker_protocol::backup::{Action, Backup, Policy, Restored, RestoredItem};
+use flocker_records::groups;
+use flocker_releases_core::fates::{Fate, Saved, fate};
 use flocker_releases_core::restore_points::late_members;
 use flocker_routes_core::sites::Sites;
 
@@ -45,6 +47,8 @@ pub(crate) struct Plan {
     pub(crate) removed: Vec<Name>,
     /// The members that start after those with newer data.
     pub(crate) late: Vec<ServiceId>,
+    /// The services that are not waited for.
+    pub(crate) never_ready: BTreeSet<Name>,
     pub(crate) report: Restored,
     pub(crate) warnings: Vec<String>,
     /// Why no whole volume can be replaced.
@@ -56,6 +60,12 @@ pub(crate) struct PlannedVolume {
     pub(crate) id: VolumeId,
     saved: VolumeId,
     pub(crate) new: Option<(VolumeSpec, Policy)>,
+    /// The members that its group has gained since the backup, and that keep their data.
+    pub(crate) kept: Vec<Name>,
+    /// Those that cannot.
+    pub(crate) emptied: Vec<Name>,
+    /// The member that the backup of a plain volume becomes beside the kept ones.
+    root: Option<Name>,
 }
 
 /// What placement needs to know of a service.
@@ -136,6 +146,10 @@ impl Input<'_> {
         self.secrets(&mut plan)?;
         self.routes(&mut plan, &ids);
         self.projects(&mut plan);
+        let kept = plan.volumes.iter().flat_map(|volume| &volume.kept);
+        plan.report
+            .items
+            .extend(kept.map(|member| RestoredItem::new("volume", member, Action::Keep)));
         plan.report.items.extend(
             saved
                 .attachments
@@ -231,16 +245,64 @@ impl Input<'_> {
         }
         let new = old.is_none().then(|| self.place(volume, new_id, placer)).transpose()?;
         let id = old.map_or(new_id, |old| old.id);
-        plan.volumes.push(PlannedVolume {
+        let mut planned = PlannedVolume {
             id,
             saved: volume.id,
             new: new.map(|spec| (spec, volume.backups)),
-        });
+            kept: Vec::new(),
+            emptied: Vec::new(),
+            root: None,
+        };
+        if let Some((backup, owner)) = backup.zip(owner).filter(|_| action == Action::Replace) {
+            self.later_members(&mut planned, (owner, name), backup);
+        }
+        plan.volumes.push(planned);
         let backup = backup.filter(|_| action != Action::Keep).cloned();
         plan.report
             .items
             .push(RestoredItem { backup, ..RestoredItem::new("volume", name, action) });
         Ok(())
+    }
+
+    /// Decides on the members of a replaced group that its backup lacks.
+    fn later_members(
+        &self,
+        planned: &mut PlannedVolume,
+        (project, name): (&Name, &Name),
+        backup: &Backup,
+    ) {
+        let Some(now) = self.current.project_specs().find(|own| own.name == *project) else {
+            return;
+        };
+        let then = self.selected.saved.project_specs().find(|own| own.name == *project);
+        let set = set_of(name);
+        let is_here = |volume: &Name| volume == name || Some(volume) == set.as_ref();
+        let members = || {
+            let all = now.volume_details.iter();
+            all.filter(|(key, own)| own.is_member && now.volumes.get(*key).is_some_and(is_here))
+        };
+        let root = members().find(|(_, own)| own.was_root && !backup.is_group).map(|it| it.0);
+        let has_layout = |then: &&ProjectSpec| {
+            backup.is_group || root.and_then(|key| then.volumes.get(key)).is_some_and(is_here)
+        };
+        for (key, _) in members() {
+            let is_saved = backup.members.contains(key) || Some(key) == root;
+            let source = if is_saved { Saved::Available } else { Saved::Nothing };
+            if fate(source, true, false) != Some(Fate::Kept) {
+                continue;
+            }
+            // The restored project must have a place for it.
+            if then.filter(has_layout).is_some_and(|then| then.volumes.get(key).is_none_or(is_here))
+            {
+                planned.kept.push(key.clone());
+                planned.root = root.cloned();
+            } else if backup.is_group
+                || root.is_some()
+                || then.is_none_or(|it| !it.volumes.contains_key(key))
+            {
+                planned.emptied.push(key.clone());
+            }
+        }
     }
 
     fn report_absence(&self, plan: &mut Plan, volume: &SavedVolume, action: Action) {
@@ -297,7 +359,7 @@ impl Input<'_> {
         let is_in_use = old.is_some_and(|old| !old.spec.stopped);
         let mut lacks_data = spec.options().writes_outside() && !is_in_use;
         let is_job = is_job(spec);
-        let options = spec.engine.options();
+        let (options, mut root) = (spec.engine.options(), None);
         if let Some(mount) = &mut spec.volume {
             let mut all = plan.volumes.iter().zip(&plan.report.items);
             let (volume, item) =
@@ -313,7 +375,15 @@ impl Input<'_> {
                     .backups
                     .get(&volume.saved)
                     .is_some_and(|backup| is_job || has_mounts(backup, options));
-            mount.volume = volume.id;
+            (mount.volume, root) = (volume.id, volume.root.clone());
+        }
+        if let Some(regrouped) = root.and_then(|member| groups::in_group(spec.clone(), member)) {
+            *spec = regrouped;
+        }
+        if self.selected.saved.never_ready.contains(&spec.id) {
+            plan.never_ready.insert(name.clone());
+            plan.warnings
+                .push(format!("service {name} had not yet been ready then, and is not waited for"));
         }
         lacks_data &= !self.selected.saved.never_run.contains(&spec.id);
         plan.report.stopped.extend((lacks_data && !spec.stopped).then(|| name.clone()));
@@ -479,7 +549,14 @@ impl Input<'_> {
             if let Some(mut old) =
                 self.current.project_specs().find(|old| old.name == spec.name).cloned()
             {
-                // A restored volume has the layout of its backup.
+                // A restored volume has the layout of its backup, and the members that it has gained since.
+                for key in plan.volumes.iter().flat_map(|it| it.kept.iter().chain(&it.root)) {
+                    let is_own = |name: &&Name| spec.volumes.values().any(|own| own == *name);
+                    if let Some(name) = old.volumes.get(key).filter(is_own) {
+                        spec.volumes.insert(key.clone(), name.clone());
+                        spec.volume_details.extend(old.volume_details.remove_entry(key));
+                    }
+                }
                 old.volumes.retain(|key, name| {
                     !spec.volumes.contains_key(key) && spec.volumes.values().all(|own| own != name)
                 });

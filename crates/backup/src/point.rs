@@ -36,7 +36,7 @@ pub async fn admit(cx: &Arc<Context>, project: &Name) -> Result<(), ApiError> {
         return Err(ApiError::new(ErrorCode::Busy, "a restore or rollback is in progress")
             .hint("wait for it to finish: flocker status"));
     }
-    Ok(())
+    flocker_releases_core::unfinished::require_none(&cx.map_view(), project)
 }
 
 pub(crate) fn project_of(view: &MapView, volume: VolumeId) -> Option<&Name> {

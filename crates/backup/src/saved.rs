@@ -33,6 +33,12 @@ pub struct Definitions {
     /// The jobs that have never run, and so have no data.
     #[serde(default)]
     pub(crate) never_run: BTreeSet<ServiceId>,
+    /// The servers that had not yet been ready, and that a restore does not wait for.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) never_ready: BTreeSet<ServiceId>,
+    /// Whether the services are those that ran. Before 0.5.0, they were those that were wanted.
+    #[serde(default)]
+    pub(crate) is_what_ran: bool,
     #[serde(default)]
     pub receivers: Vec<SavedReceiver>,
     /// The containers' addresses, unless those are the default.
@@ -91,6 +97,18 @@ impl Definitions {
         let mut all = self.project_specs();
         all.find(|project| project.services.values().any(|own| own == unit(service)))
             .map(|project| &project.name)
+    }
+
+    /// Removes services with their routes, and frees their names in their projects.
+    pub(crate) fn remove_services(&mut self, ids: &[ServiceId]) {
+        let removed = Vec::from_iter(self.services.extract_if(.., |it| ids.contains(&it.spec.id)));
+        self.routes.retain(|route| !ids.contains(&route.service));
+        let has = |all: &[SavedService], name: &Name| all.iter().any(|it| unit(&it.spec) == name);
+        for SavedProject { spec, .. } in &mut self.projects {
+            let ProjectSpec { services, endpoints, .. } = spec;
+            services.retain(|_, name| !has(&removed, name) || has(&self.services, name));
+            endpoints.retain(|key, _| services.contains_key(key));
+        }
     }
 
     pub fn users(&self, volume: VolumeId) -> impl Iterator<Item = &ServiceSpec> {

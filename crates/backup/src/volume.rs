@@ -9,6 +9,7 @@ use flocker_agent::volume::staging;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{VolumeId, WallTime};
 use flocker_protocol::backup::{Backup, Origin, Upload};
+use flocker_protocol::exchange::plan::JOURNAL_SUFFIXES;
 use flocker_protocol::link::on_thread;
 use flocker_replicate::{BackendError, FolderTree, Guid, Tree};
 use flocker_restic::{Call, Restic, ResticError, literal_pattern};
@@ -193,6 +194,7 @@ fn describe(
 /// How much of a backup is restored, and how it is checked beyond restic's own checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent<'a> {
+    /// With the journals that an SQLite database at that path would have.
     Path(&'a str),
     /// Compares the digest of the metadata.
     Whole,
@@ -209,7 +211,11 @@ pub(crate) async fn download(
 ) -> Result<PathBuf, ApiError> {
     let call = Call::new("restore").flag("no-lock").flag("sparse").option("target", ["."]);
     let call = match extent {
-        Extent::Path(path) => call.option("include", [literal_pattern(&format!("/{DATA}/{path}"))]),
+        Extent::Path(path) => {
+            let suffixes = [""].into_iter().chain(JOURNAL_SUFFIXES);
+            let paths = suffixes.map(|suffix| literal_pattern(&format!("/{DATA}/{path}{suffix}")));
+            call.option("include", paths)
+        }
         Extent::Whole => call,
         Extent::Verified => call.flag("no-cache"),
     };

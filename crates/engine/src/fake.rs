@@ -60,6 +60,7 @@ struct State {
     started: u32,
     is_starting: bool,
     logs: BTreeMap<ServiceId, Vec<u8>>,
+    saved_on_exit: BTreeMap<ServiceId, std::path::PathBuf>,
 }
 
 #[derive(Debug)]
@@ -105,6 +106,11 @@ impl FakeEngine {
     /// Adds to the service's log, which outlasts the service.
     pub fn print(&self, service: ServiceId, text: &str) {
         self.state().logs.entry(service).or_default().extend(text.bytes());
+    }
+
+    /// The service creates this file when it is next asked to stop.
+    pub fn save_on_exit(&self, service: ServiceId, file: std::path::PathBuf) {
+        self.state().saved_on_exit.insert(service, file);
     }
 
     /// The service ends by itself, by signal 9.
@@ -257,6 +263,10 @@ impl Engine for FakeEngine {
         self.inject(Operation::Stop, service)?;
         let held = self.state().services.get(&service).is_some_and(|f| f.holds.has(Hold::Lease));
         let how = if held { Ended::Signal(9) } else { Ended::Code(0) };
+        let saved = self.state().saved_on_exit.remove(&service);
+        if let Some(file) = saved.filter(|_| !held) {
+            std::fs::File::create_new(file).expect("the file is new");
+        }
         self.end(service, how, true)
     }
 

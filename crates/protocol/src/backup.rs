@@ -260,6 +260,9 @@ pub struct Restored {
     pub missing: Vec<Name>,
     #[serde(default)]
     pub points: Vec<RestoredPoint>,
+    /// For each project whose data was replaced, the command that returns to the state before.
+    #[serde(default)]
+    pub undo: Vec<String>,
 }
 
 /// The state to which a project returns.

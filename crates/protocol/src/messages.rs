@@ -15,7 +15,7 @@ use crate::backup::{BackupCommand, BackupRequest};
 use crate::compose::{Stopped, Survey};
 use crate::lifecycle::Lifecycle;
 use crate::pairs::{Copies, CopiesOf, FromReplica};
-use crate::releases::{Rollback, RolledBack};
+use crate::releases::{Rollback, RolledBack, ServicePlan};
 use crate::reply::{Outcome, Reply, newtype};
 use crate::restore_points::{PointEntry, PointRequest};
 
@@ -103,6 +103,8 @@ pub enum Request {
     Copies(CopiesOf, Reply<Copies>),
     #[serde(with = "newtype")]
     FromReplica(FromReplica, Reply<VolumeChanged>),
+    #[serde(with = "newtype")]
+    PlanServiceRollback(flocker_api::RollbackRequest, Reply<ServicePlan>),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,4 +1,7 @@
-//! The request to roll a whole project back, and its result.
+//! The request to roll a whole project back, and the plans and results of rollbacks.
+
+use std::collections::BTreeMap;
+use std::fmt;
 
 use flocker_api::{ApiError, Schema};
 use flocker_base::{Name, WallTime};
@@ -24,6 +27,49 @@ impl Rollback {
     }
 }
 
+/// What a way back does with a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fate {
+    SetBack,
+    Kept,
+    CreatedEmpty,
+    Missing,
+}
+
+/// The fate of a volume, or of a member of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeFate {
+    pub volume: Name,
+    pub fate: Fate,
+}
+
+impl fmt::Display for VolumeFate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self.fate {
+            Fate::SetBack => "gets its earlier data",
+            Fate::Kept => "keeps its present data",
+            Fate::CreatedEmpty => "is created empty",
+            Fate::Missing => "was removed, and does not return",
+        };
+        write!(f, "volume {} {text}", self.volume)
+    }
+}
+
+/// What the rollback of one service would do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ServicePlan {
+    pub service: Name,
+    pub revision: u32,
+    /// The settings and secrets that change.
+    pub changes: Vec<String>,
+    pub volumes: Vec<VolumeFate>,
+}
+
+impl Schema for ServicePlan {
+    const SCHEMA: &'static str = "flocker.service-rollback-plan/1";
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RolledBack {
     pub project: Name,
@@ -37,6 +83,12 @@ pub struct RolledBack {
     pub kept: Option<String>,
     pub changes: Vec<String>,
     pub warnings: Vec<String>,
+    /// For each service, the release whose definition it gets.
+    #[serde(default)]
+    pub services: BTreeMap<Name, u32>,
+    /// Empty without data.
+    #[serde(default)]
+    pub volumes: Vec<VolumeFate>,
 }
 
 impl Schema for RolledBack {
@@ -53,6 +105,16 @@ impl RolledBack {
             data: self.point.is_some(),
             is_plan: false,
         }
+    }
+
+    /// A line for each change, for each service that differs from the release, and for each volume.
+    pub fn lines(&self) -> Vec<String> {
+        let others = self.services.iter().filter(|(_, release)| **release != self.release);
+        let others = others.map(|(name, release)| {
+            format!("service {name} gets its definition of release {release}, which ran then")
+        });
+        let volumes = self.volumes.iter().map(ToString::to_string);
+        self.changes.iter().cloned().chain(others).chain(volumes).collect()
     }
 
     pub fn text(&self) -> String {

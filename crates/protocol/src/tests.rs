@@ -89,7 +89,8 @@ fn requests_keep_their_json() {
         {"RestorePoint":{"Remove":{"project":"shop","name":"v1","dry_run":true}}}
         {"Lifecycle":{"project":"shop","verb":"Restart","services":["web"],"timeout_ms":null}}
         {"Copies":{"Service":"db"}}
-        {"FromReplica":{"primary":"db","replica":null,"node":null,"dry_run":false}}"#,
+        {"FromReplica":{"primary":"db","replica":null,"node":null,"dry_run":false}}
+        {"PlanServiceRollback":{"service":"db","to":null,"data":true}}"#,
     );
     assert_variants::<BackupRequest>(
         r#"{"Enable":{"location":"/backups","credentials":null,"key":null,"policy":$POLICY,"upload_limit":0}}

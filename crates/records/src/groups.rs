@@ -52,12 +52,20 @@ pub fn restorable(
     let mut spec = earlier.clone();
     model::inherit_isolation(&mut spec, Some(current));
     model::inherit_route_rules(&mut spec, current);
-    let Some(mount) = &mut spec.volume else { return Some(spec) };
+    let Some(mount) = &spec.volume else { return Some(spec) };
     view.volume(&mount.volume).filter(|volume| volume.spec.policy.trash.is_none())?;
     let own =
         current.options().root_member.clone().filter(|_| current.volume_id() == Some(mount.volume));
-    let Some(member) = own.or_else(|| root_member(view, mount.volume)) else { return Some(spec) };
-    let (options, target) = (spec.engine.options_mut()?, std::mem::take(&mut mount.path));
+    match own.or_else(|| root_member(view, mount.volume)) {
+        Some(member) => in_group(spec, member),
+        None => Some(spec),
+    }
+}
+
+/// A definition from before its volume became this member of a group. `None` unless it is a container with a volume.
+pub fn in_group(mut spec: ServiceSpec, member: Name) -> Option<ServiceSpec> {
+    let target = std::mem::take(&mut spec.volume.as_mut()?.path);
+    let options = spec.engine.options_mut()?;
     if !target.is_empty() {
         let source = MountSource::Volume(VolumePart::default());
         options.mounts.insert(0, Mount { source, target, read_only: false });

@@ -13,7 +13,7 @@ use flocker_model::{
 use flocker_placement::instances::number_of;
 use flocker_plan::model::Decode as _;
 
-mod database;
+pub mod database;
 pub mod naming;
 pub mod schedule;
 

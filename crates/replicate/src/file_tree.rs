@@ -26,7 +26,7 @@ cfg_if::cfg_if! {
         mod directory;
         mod mount;
 
-        pub use copy::{Copied, Restored, restore, write_out};
+        pub use copy::{Copied, Restored, restore, restore_with_companions, write_out};
         pub use directory::FolderTree;
         pub use mount::{MOUNTING, Mounted, Opener, sweep};
     }

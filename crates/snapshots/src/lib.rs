@@ -19,6 +19,7 @@ pub mod operations;
 pub mod replica_copy;
 pub mod restore;
 pub mod scrub;
+mod sqlite;
 pub mod trash;
 pub mod verify;
 pub mod volumes;

@@ -11,6 +11,7 @@ use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::{AddedRequest, ResetMembers};
 use flocker_agent::state::gate::Permit;
+use flocker_agent::volume::log_directory;
 use flocker_api::{ApiError, ErrorCode, Progress, VolumeChanged};
 use flocker_base::Name;
 use flocker_engine::layout;
@@ -135,6 +136,7 @@ async fn replace(
     let Some(newest) = newest else { return Ok(changed(name, format!("volume {name} is empty"))) };
     // A rollback to the present state changes no file, and makes the branch.
     let (_, kept) = branch_and_return(cx, volume, newest.guid, &permit).await?;
+    log_directory::join(cx, id).await.map_err(|error| ApiError::internal(error.to_string()))?;
     let done = if from.is_some() { "rolled back" } else { "removed" };
     let text = format!(
         "{} was {done}; its previous state is kept as branch {kept}",

@@ -15,11 +15,13 @@ use flocker_api::{ApiError, ErrorCode, VolumeChanged};
 use flocker_base::VolumeId;
 use flocker_engine::layout;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
+use flocker_protocol::exchange::plan::JOURNAL_SUFFIXES;
 use flocker_records::{groups, restores};
-use flocker_replicate::{BackendError, BranchInfo, Guid, Keep, tree};
+use flocker_replicate::{BackendError, BranchInfo, FolderTree, Guid, Keep, tree};
 
 use crate::changed;
 use crate::operations::{StepReporter, blocking, leads, spec};
+use crate::sqlite::{self, Content};
 
 /// Time for a service to serve again after its files were replaced.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -143,7 +145,7 @@ pub(crate) fn backup_name(cx: &Context) -> String {
 }
 
 /// Restores a file or directory. A container keeps seeing the directory that it has mounted, whatever
-/// gets its name, so services restart if the path contains the source of a mount.
+/// gets its name, so services restart if the path contains the source of a mount. They also do for an SQLite database.
 pub async fn path(
     cx: &Arc<Context>,
     volume: VolumeId,
@@ -153,21 +155,45 @@ pub async fn path(
 ) -> Result<VolumeChanged, ApiError> {
     let volume = spec(cx, volume)?;
     leads(cx, &volume)?;
-    let mut is_mounted = log_directory::split_off(cx, volume.id)
+    let (from, content) = classify(cx, volume.id, from, path.clone()).await?;
+    if let Content::Journal(database) = &content {
+        let text = format!("{} is a journal of an SQLite database", tree::shown(&path));
+        let hint = format!("restore {}, which brings its journals", tree::shown(database));
+        return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
+    }
+    let mut must_stop = content != Content::Other;
+    must_stop |= log_directory::split_off(cx, volume.id)
         .await
         .is_some_and(|log| log.starts_with(OsStr::from_bytes(&path)));
     for service in cx.services_of(volume.id) {
         let sources = mount_sources(cx, &service).await;
-        is_mounted |= sources.iter().any(|source| source.starts_with(OsStr::from_bytes(&path)));
+        must_stop |= sources.iter().any(|source| source.starts_with(OsStr::from_bytes(&path)));
     }
     let what = format!("restore {} in {}", tree::shown(&path), volume.name);
-    let change = |permit| copy(cx, &volume, from, path, is_mounted, permit);
-    if is_mounted {
+    let change = |permit| copy(cx, &volume, from, (path, content), must_stop, permit);
+    if must_stop {
         return while_stopped(cx, &volume, what, told, change).await;
     }
     let (permit, _) = gate::wait(cx, Intent::RestoreFiles, volume.id).await?;
     told.step("restore", "copying files from the snapshot");
     change(permit).await
+}
+
+/// Opens the snapshot, and looks at the path there and in the live volume.
+async fn classify(
+    cx: &Arc<Context>,
+    volume: VolumeId,
+    open: tree::Opener,
+    path: Vec<u8>,
+) -> Result<(tree::Opener, Content), ApiError> {
+    blocking(cx, move |backend| {
+        let saved = open()?;
+        let live =
+            FolderTree::new(&backend.live(volume)?.ok_or(BackendError::NotWritable(volume))?)?;
+        let content = sqlite::classify([&*saved, &live], &path)?;
+        Ok((open, content))
+    })
+    .await
 }
 
 /// The paths in its volume that a service's container has mounted, those for its image's `VOLUME`s included.
@@ -195,7 +221,7 @@ async fn copy(
     cx: &Arc<Context>,
     volume: &VolumeSpec,
     open: tree::Opener,
-    path: Vec<u8>,
+    (path, content): (Vec<u8>, Content),
     is_locked: bool,
     _permit: Permit,
 ) -> Result<VolumeChanged, ApiError> {
@@ -203,7 +229,7 @@ async fn copy(
     if is_locked {
         log_directory::join(cx, id).await.map_err(|error| ApiError::internal(error.to_string()))?;
     }
-    let all = Arc::clone(cx);
+    let (all, is_database) = (Arc::clone(cx), content == Content::Database);
     let restored = blocking(cx, move |backend| {
         let tree = open()?;
         let live = backend.live(id)?.ok_or(BackendError::NotWritable(id))?;
@@ -215,7 +241,12 @@ async fn copy(
                 .then_some(())
                 .ok_or(BackendError::NotWritable(id))
         };
-        tree::restore(&*tree, &path, &live, &aside, &may).map(Some)
+        if is_database {
+            tree::restore_with_companions(&*tree, (&path, &JOURNAL_SUFFIXES), &live, &aside, &may)
+        } else {
+            tree::restore(&*tree, &path, &live, &aside, &may)
+        }
+        .map(Some)
     });
     let restored = restored.await?.ok_or_else(|| {
         ApiError::new(ErrorCode::Busy, format!("volume {name} is about to become a group"))
@@ -224,6 +255,11 @@ async fn copy(
     // Had the lease ended meanwhile, the next master would lack the files; a branch keeps them here.
     leads(cx, volume)?;
     let kept = restored.kept.as_deref().map(tree::shown);
+    let shown = if is_database {
+        format!("the SQLite database {shown}, with its journals,")
+    } else {
+        shown
+    };
     let text = match &kept {
         None => format!("{shown} was restored in {name}"),
         Some(kept) => {

@@ -30,7 +30,7 @@ use flocker_protocol::pairs::FromReplica;
 use flocker_protocol::releases::{Rollback, RolledBack};
 use flocker_protocol::reply::{Outcome, Reply};
 use flocker_releases::deployment::project_rollback;
-use flocker_releases::{lifecycle, rollout};
+use flocker_releases::{lifecycle, rollout, service_rollback};
 use flocker_replicate::transfer::Totals;
 use flocker_tasks::SpawnBoxed as _;
 use serde::de::DeserializeOwned;
@@ -201,6 +201,9 @@ impl Coordinator {
             }
             Request::Rollback(request, reply) => {
                 reply.encode(Box::pin(self.roll_back(request)).await?)
+            }
+            Request::PlanServiceRollback(request, reply) => {
+                reply.encode(Box::pin(service_rollback::plan(&self.cx, &request)).await?)
             }
             Request::Import { volume, member, from, restart, reply } => {
                 admission::volume(&self.cx, &volume).await?;

@@ -13,3 +13,4 @@ mod run_definition;
 mod services;
 mod spec_diff;
 mod standalone;
+mod ways_back;

@@ -11,6 +11,7 @@ use super::settled;
 use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Outcome, history};
+use crate::machine::containers::Container;
 use crate::operations::catalog::BROKEN_RELEASE;
 use crate::projects::{self, PRIMARY, REPLICA, STORE, Service, servers};
 
@@ -88,6 +89,24 @@ pub(crate) fn may_be_rolled_back(service: Service) -> bool {
         && may_differ_from_deployment(&history, service.project)
 }
 
+/// Whether the whole project was rolled back or restored since its last good deployment.
+fn has_gone_back(history: &History, project: &str) -> bool {
+    let since = last_success(history, project, is_good_deployment);
+    let mut commands = history.causes(Effect::Redefine, project, since, Duration::MAX);
+    commands.any(|action| action.text.contains("--all") || action.text.contains("backup restore"))
+}
+
+/// Whether the project may have gone back to a point from the rollout of a release that had not reached this service.
+pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
+    let history = history();
+    let (service, Some(deployed)) = (container.service, history.deployments.get(&release)) else {
+        return false;
+    };
+    let ran_before = history.starts.iter().rfind(|(at, own, _)| *own == service && at <= deployed);
+    has_gone_back(&history, service.project)
+        && ran_before.is_some_and(|(.., earlier)| *earlier <= container.release)
+}
+
 /// Whether this volume has no master, because an operator has removed the node of its last write, or its voters.
 pub(crate) fn has_lost_master(volume: &VolumeStatus, status: &Status) -> bool {
     let members = settled::members(status);
@@ -111,13 +130,14 @@ fn has_lost_volume(project: &str, status: &Status) -> bool {
     own.any(|volume| has_lost_master(volume, status))
 }
 
-/// Whether a release may have to wait for ever: for a lost master, or for a member that is stopped or broken.
+/// Whether a release may have to wait for ever: for a lost master, or for a member that is stopped, broken or rolled back.
 pub(crate) fn may_hold_up_release(problem: &Problem, status: &Status) -> bool {
     let is_named = |project: &&str| problem.entry.text.contains(&format!("project {project}"));
     projects::ALL.into_iter().filter(is_named).any(|project| {
         has_lost_volume(project, status)
             || (project == STORE && may_be_broken(project))
-            || servers(project).any(|own| own.is_member() && may_be_stopped(own))
+            || servers(project)
+                .any(|own| own.is_member() && (may_be_stopped(own) || may_be_rolled_back(own)))
     })
 }
 
@@ -158,6 +178,13 @@ pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
             let history = history();
             history.actions.iter().any(Action::is_fault)
                 || projects.iter().any(|project| has_released_broken(&history, project))
+        }
+        // The project may have returned to the middle of a change in its number of members.
+        ProblemKind::MemberMajority
+            if problem.entry.text.contains("of its 4 members")
+                && has_gone_back(&history(), STORE) =>
+        {
+            true
         }
         ProblemKind::ServiceDown
         | ProblemKind::UpdateStalled

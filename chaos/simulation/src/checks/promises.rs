@@ -100,7 +100,8 @@ impl Watch {
             Promise::Ran => false,
         };
         let dissenters = Vec::from_iter(all.iter().filter(contradicts).map(|own| own.node));
-        if has_ended {
+        // A later release can make other nodes dissent, once these have stopped doing so.
+        if has_ended && self.dissenters.iter().any(|node| dissenters.contains(node)) {
             self.dissenters.retain(|node| dissenters.contains(node));
         }
         let is_shown = match promise {
@@ -115,7 +116,7 @@ impl Watch {
             }
             Promise::Drained(node) => !cluster::machines()[node].has_address(),
             Promise::Ran => {
-                history().starts.iter().any(|(at, own)| own.name == "task" && *at >= began)
+                history().starts.iter().any(|(at, own, _)| own.name == "task" && *at >= began)
             }
         };
         if is_shown && dissenters.is_empty() {
@@ -183,7 +184,7 @@ impl Watch {
         let began = self.action.began;
         let mut history = history();
         let starts =
-            history.starts.iter().filter(|(at, own)| *at >= began && *own == service).count();
+            history.starts.iter().filter(|(at, own, _)| *at >= began && *own == service).count();
         let is_alone = history
             .beside(&history.actions[self.number])
             .all(|other| other.outcome == Outcome::Refused);

@@ -76,7 +76,12 @@ fn has_existed(history: &History, found: &[&Write], earliest: Duration) -> bool 
             // After an earlier restore or failover, the file held what the following write found.
             let following =
                 after.iter().find(|write| is_own(write)).filter(|write| write.at < first.at);
-            before.iter().rposition(is_own) == first.previous
+            // A point has what a server writes on exit, if it had written nothing else since.
+            let later = (next..writes.len()).filter(|it| is_own(&writes[*it]));
+            let is_saved =
+                later.take_while(|it| writes[*it].is_on_exit).any(|it| Some(it) == first.previous);
+            is_saved
+                || before.iter().rposition(is_own) == first.previous
                 || following.is_some_and(|write| write.previous == first.previous)
         })
     })

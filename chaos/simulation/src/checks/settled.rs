@@ -182,7 +182,8 @@ pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
     Ok(())
 }
 
-/// A service may differ only if an operator has rolled it back, or if status names its failed or stalled update.
+/// A service may differ only if an operator has rolled it back, if the project has returned to the middle of a
+/// rollout, or if status names its failed or stalled update.
 pub(crate) async fn one_release(project: &'static str) {
     let is_whole = async || {
         let problems = problems().await?;
@@ -200,6 +201,8 @@ pub(crate) async fn one_release(project: &'static str) {
         let is_uniform = releases(&serving).len() <= 1;
         serving
             .retain(|own| !expected::may_be_rolled_back(own.service) && !has_failed(own.service));
+        let newest = releases(&serving).pop_last().unwrap_or_default();
+        serving.retain(|own| own.release == newest || !expected::may_be_from_rollout(own, newest));
         match releases(&serving) {
             releases if releases.len() <= 1 => Ok(is_uniform),
             releases => Err(format!("{project} runs the releases {releases:?}")),

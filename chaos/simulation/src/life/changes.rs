@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::file::{self, Change, File, GUEST, HOSTS, Instance, Name, SAVES_ON_EXIT, WIKI};
+use super::file::{self, Change, Defect, File, GUEST, HOSTS, Instance, Name, SAVES_ON_EXIT, WIKI};
 use super::model::{Expectation, Moment, ROW, SCHEMA, Services, volumes_of};
-use super::{Derailed, LastRelease, Life, application, interruption};
+use super::{DOWN, DefaultPoint, Derailed, LastRelease, Life, application, interruption};
 use crate::checks::Check;
 use crate::history::{Outcome, history};
 use crate::operations::Report;
@@ -70,6 +70,11 @@ impl Life {
             expectation.data.allow_all(&before.data, |(_, file)| file == SCHEMA);
         }
         self.expect(Check::ChangeAsModelled, &[expectation], &context).await?;
+        if file.defect == Some(Defect::FailingJob) && !self.present.services.contains_key("site") {
+            self.present
+                .held_back
+                .extend(before.services.get("site").map(|own| ("site", own.clone())));
+        }
         if self.has_new_release().await {
             let was_saved = ending.fault.is_none() && saver.is_some() && saver != saver_start();
             self.record_deployment(before, &file, has_succeeded, was_saved);
@@ -150,11 +155,9 @@ impl Life {
         }
         // The retries of a failed release count as one.
         if !before.follows_failure {
-            self.last_release = (!before.services.is_empty()).then_some(LastRelease {
-                before,
-                kind,
-                has_data: true,
-            });
+            let data = DefaultPoint::At(Box::new(before.clone()));
+            self.last_release =
+                (!before.services.is_empty()).then_some(LastRelease { before, kind, data });
         }
         self.present.follows_failure = !has_succeeded;
         if has_succeeded {
@@ -176,7 +179,13 @@ impl Life {
         self.succeed(WIKI, "down --yes").await?;
         self.expect(Check::ChangeAsModelled, &[Expectation::down(&self.present)], "").await?;
         self.has_new_release().await;
-        self.last_release = Some(LastRelease { before, kind: "that was a down", has_data: false });
+        // The `down` of a failed release counts as one of its retries.
+        let kind = DOWN;
+        self.last_release = (!before.follows_failure).then_some(LastRelease {
+            before,
+            kind,
+            data: DefaultPoint::Refused,
+        });
         self.revisions.clear();
         self.verify_access("").await
     }
@@ -225,7 +234,15 @@ impl Life {
         let command = self.command(WIKI, &format!("volume rm {volume} --yes --keep 1s"));
         if command.attempt().await.outcome == Outcome::Done {
             self.present.data.delete(volume);
-            let last = self.last_release.iter_mut().map(|release| &mut release.before);
+            let last =
+                self.last_release.iter_mut().flat_map(|LastRelease { before, data, .. }| {
+                    let point = if let DefaultPoint::At(moment) = data {
+                        Some(&mut **moment)
+                    } else {
+                        None
+                    };
+                    point.into_iter().chain([before])
+                });
             let moments = self
                 .points
                 .values_mut()

@@ -39,6 +39,8 @@ pub(super) struct Data(BTreeMap<Place, Content>);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Moment {
     pub(super) services: Services,
+    /// The services that a failed job has left stopped, as they ran last.
+    pub(super) held_back: Services,
     pub(super) job: Option<u32>,
     pub(super) data: Data,
     /// The routes, each with its service.
@@ -132,6 +134,23 @@ impl Moment {
     /// A volume that its services mount, and that has been removed since. A way back may refuse for it.
     pub(super) fn missing_volume(&self) -> Option<Name> {
         volumes_of(&self.services).intersection(&self.removed).next().copied()
+    }
+
+    /// A way back gives a service that waited for a failed job its previous definition, with the project's secret.
+    pub(super) fn resume_held_back(&mut self) {
+        let secret = self.services.values().find_map(|own| own.secret);
+        for (name, own) in std::mem::take(&mut self.held_back) {
+            self.services.insert(name, Instance { secret: own.secret.and(secret), ..own });
+        }
+    }
+
+    /// A rollback does not bring back a removed service whose volumes are gone too.
+    pub(super) fn leave_out_services_without_data(&mut self, present: &Self) {
+        self.services.retain(|name, own| {
+            present.services.contains_key(name)
+                || own.volumes.is_empty()
+                || !own.volumes.is_subset(&self.removed)
+        });
     }
 }
 

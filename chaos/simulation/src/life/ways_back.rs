@@ -9,7 +9,7 @@ use super::changes::check_out;
 use super::file::WIKI;
 use super::interruption::{self, Ending};
 use super::model::{Expectation, Moment, volumes_of};
-use super::{Derailed, GRACE, LastRelease, Life, Step, UNDO, application};
+use super::{DOWN, DefaultPoint, Derailed, GRACE, LastRelease, Life, Step, UNDO, application};
 use crate::checks::{Check, settled};
 use crate::cluster::{self, within};
 use crate::faults::FULL_DISK;
@@ -72,10 +72,14 @@ impl Life {
                 true,
             ),
             _ => {
-                let LastRelease { before, kind, .. } =
+                let LastRelease { before, kind, data } =
                     self.last_release.as_ref().expect("there is one");
                 let has_data = step == Step::RollBackData;
                 let line = if has_data { "rollback --all --data" } else { "rollback --all" };
+                let before = match data {
+                    DefaultPoint::At(moment) if has_data => moment,
+                    _ => before,
+                };
                 WayBack {
                     context: format!(" [of a release {kind}]"),
                     ..way(line.to_owned(), before, has_data)
@@ -85,6 +89,11 @@ impl Life {
     }
 
     pub(super) async fn go_back(&mut self, step: Step) -> Result<(), Derailed> {
+        if step == Step::RollBackData
+            && matches!(self.last_release, Some(LastRelease { data: DefaultPoint::Refused, .. }))
+        {
+            return self.refuse_data_rollback().await;
+        }
         let way = self.choose_way_back(step);
         let undo = Box::pin(self.return_to(way)).await?;
         if let Some(undo) = undo.filter(|_| chance(0.6)) {
@@ -93,6 +102,16 @@ impl Life {
             Box::pin(self.return_to(undo)).await?;
         }
         Ok(())
+    }
+
+    /// After a `down` or a way back with data, the operator must name the point.
+    async fn refuse_data_rollback(&mut self) -> Result<(), Derailed> {
+        let report = self.command(WIKI, "rollback --all --data --yes").attempt().await;
+        if report.outcome != Outcome::Refused {
+            self.violate(Check::WayBackAsModelled, "it chooses a point that nobody has named");
+            return Err(Derailed);
+        }
+        self.expect_no_change("").await
     }
 
     /// What distinguishes the return to this moment from the simplest one.
@@ -119,7 +138,8 @@ impl Life {
 
     /// Returns the command that it has printed for undoing it.
     async fn return_to(&mut self, way: WayBack) -> Result<Option<WayBack>, Derailed> {
-        let WayBack { line, target, has_data, context } = way;
+        let WayBack { line, mut target, has_data, context } = way;
+        target.resume_held_back();
         let mut before = self.moment();
         let context = context + &self.circumstances(&target);
         let project = if line.contains("-p ") { "" } else { WIKI };
@@ -127,6 +147,9 @@ impl Life {
         let command = self.command(project, &format!("{line}{yes}"));
         let ending = interruption::run(&command, self.is_struck(), &context).await?;
         let context = context + &ending.context();
+        if has_data && line.starts_with("rollback") && ending.report.outcome == Outcome::Done {
+            target.leave_out_services_without_data(&before);
+        }
         let present = if ending.fault.is_some() { &before } else { &self.present };
         let returned = if has_data {
             Expectation::returned(&target, present, self.step)
@@ -151,11 +174,19 @@ impl Life {
         if self.has_new_release().await {
             let kind = "that went back";
             let is_plain = has_returned && !before.services.is_empty() && !before.follows_failure;
+            // The data can follow a rollback to the previous code.
+            let data = match self.last_release.take().map(|last| last.kind) {
+                _ if has_data => DefaultPoint::Refused,
+                Some(kind) if kind != DOWN && !line.contains("--to") => {
+                    DefaultPoint::At(Box::new(target.clone()))
+                }
+                _ => DefaultPoint::Unknown,
+            };
             self.last_release =
-                is_plain.then(|| LastRelease { before: before.clone(), kind, has_data: true });
+                is_plain.then(|| LastRelease { before: before.clone(), kind, data });
             self.revisions.clear();
             self.present.job = target.job;
-            self.present.follows_failure = target.follows_failure;
+            self.present.follows_failure = false;
         }
         self.verify_access(&context).await?;
         let mut kept = target.routes.intersection(&before.routes).filter(|_| has_returned);
@@ -258,7 +289,8 @@ impl Life {
     }
 
     pub(super) async fn drill(&mut self) -> Result<(), Derailed> {
-        let backup = self.backup.clone().expect("there is one");
+        let mut backup = self.backup.clone().expect("there is one");
+        backup.resume_held_back();
         let expectation = Expectation::returned(&backup, &Moment::default(), self.step);
         self.copy(WIKI, &format!("backup restore --as {COPY}"), &backup, &expectation).await
     }

@@ -141,6 +141,7 @@ impl Container {
             epoch,
             started: self.started,
             at: now(),
+            is_on_exit: self.is_stopping,
         };
         let number = checks::data::record(write, self.last_write);
         self.last_write = Some(number);

@@ -134,6 +134,15 @@ impl Operation {
         self.record().kind
     }
 
+    pub fn command(&self) -> String {
+        self.record().command
+    }
+
+    /// Whether an agent continues it in place of its command.
+    pub fn is_resumed(&self) -> bool {
+        self.record().attempts_left < MAX_ATTEMPTS
+    }
+
     pub fn current_step(&self) -> String {
         self.record().step.unwrap_or_default()
     }

@@ -102,8 +102,12 @@ async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
         let is_related = !spec.options().depends_on.is_empty() || awaited.contains(unit(spec));
         let is_unknown =
             lifecycle::listens(&view, spec) != Some(true) && lifecycle::may_be_worker(spec);
-        let is_tracked =
-            is_related || !instance.may_take.is_zero() || spec.options().ensemble().is_some();
+        // A restore point tells which services have never been ready.
+        let is_new = view.progress(&id).is_none_or(|known| known.spec.healthy.is_none());
+        let is_tracked = is_related
+            || is_new
+            || !instance.may_take.is_zero()
+            || spec.options().ensemble().is_some();
         if !(is_tracked || is_unknown) || !monitor::is_current(cx, spec, &instance) {
             continue;
         }

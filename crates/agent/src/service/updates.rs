@@ -15,6 +15,7 @@ use flocker_gossip::model::{
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::updates::{self, Pending};
 use flocker_records::{groups, saved_secrets};
+use flocker_replicate::Guid;
 use flocker_tasks::spawn_blocking;
 use flocker_tasks::supervisor::Supervisor;
 use tokio::net::UnixStream;
@@ -24,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::context::capabilities::{self, Capability};
 use crate::context::error::StepError;
-use crate::state::snapshot_names;
 use crate::state::stateless::{definition, id_of};
+use crate::state::{operation_records, snapshot_names};
 
 /// The interval at which a pending update looks at Docker.
 const DOCKER_INTERVAL: Duration = Duration::from_millis(250);
@@ -80,7 +81,8 @@ pub fn keep_snapshots(cx: &Context, view: &MapView) {
     }
     let mut pins = locked(&cx.volumes.pins);
     // The caller's view may be older than the record that has replaced a pin.
-    pins.refresh(&cx.map_view(), cx.now());
+    let newest = cx.map_view();
+    pins.refresh(&newest, operation_records::rollback_targets(&newest), cx.now());
     for (volume, id) in pins.kept(cx.replicator.proven_time(), cx.health.space.pool()) {
         kept.entry(volume).or_default().push(id);
     }
@@ -253,19 +255,24 @@ pub fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
         .map(|it| Edit::PutProgress(Box::new(it)))
 }
 
+/// The snapshot with a volume's present state. It takes one if the volume has changed.
+pub(crate) async fn snapshot_present(
+    cx: &Context,
+    volume: VolumeId,
+) -> Result<Option<Guid>, StepError> {
+    cx.replicator.snapshot_as_is(volume).await?;
+    let backend = Arc::clone(&cx.backend);
+    Ok(spawn_blocking(move || backend.list(volume)).await??.pop().map(|newest| newest.guid))
+}
+
 /// Takes the snapshot that precedes a service's update, unless it has been taken. The service must not be
 /// running.
 pub async fn snapshot_if_due(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
     let is_due = updates::is_snapshot_due(&cx.map_view(), service);
     let Some(volume) = service.volume_id().filter(|_| is_due) else { return Ok(()) };
-    let taken = async {
-        cx.replicator.snapshot_as_is(volume).await?;
-        let backend = Arc::clone(&cx.backend);
-        Ok::<_, StepError>(spawn_blocking(move || backend.list(volume)).await??.pop())
-    };
-    let (taken, view) = (Box::pin(taken).await, cx.map_view());
+    let (taken, view) = (Box::pin(snapshot_present(cx, volume)).await, cx.map_view());
     let snapshot = match taken {
-        Ok(newest) => newest.map_or(RevisionSnapshot::None, |it| RevisionSnapshot::Taken(it.guid)),
+        Ok(newest) => newest.map_or(RevisionSnapshot::None, RevisionSnapshot::Taken),
         Err(error) => {
             let cause = match error {
                 StepError::Replicate(error) => error.to_string(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use flocker_base::{Name, StoreId, WallTime};
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_plan::deploy::project::{set_of, unit};
+use flocker_protocol::releases::Rollback;
 use flocker_releases_core::origins::belongs_to_rival;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -284,6 +285,14 @@ pub fn all(view: &MapView) -> Vec<Stored> {
         Some(Stored { driver, slot, verdict: verdict(view, (driver, slot), &record), record })
     });
     stored.filter(|stored| stored.verdict != Some(Verdict::Superseded)).collect()
+}
+
+/// The restore points to which unfinished rollbacks return, each with its project.
+pub(crate) fn rollback_targets(view: &MapView) -> Vec<(Name, String)> {
+    let rollbacks = all(view).into_iter().filter(|stored| stored.record.kind == Kind::Rollback);
+    let requests =
+        rollbacks.filter_map(|it| Rollback::deserialize(&it.record.parameters["request"]).ok());
+    requests.filter_map(|request| Some((request.project, request.point?))).collect()
 }
 
 #[cfg(test)]

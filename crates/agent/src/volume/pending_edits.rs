@@ -238,9 +238,7 @@ pub async fn send(
         Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
         // The volume may have no replica left, and then never has a master again.
-        Place::There(master)
-            if is_removed(&cx.map_view(), master) && removes_or_restores(amendment) =>
-        {
+        Place::There(master) if is_removed(&cx.map_view(), master) && needs_no_data(amendment) => {
             make(cx, amendment.clone())
         }
         Place::There(master) if is_removed(&cx.map_view(), master) && is_trashed() => {
@@ -269,10 +267,13 @@ pub async fn send(
     }
 }
 
-/// Whether it deletes a service, or moves a volume into or out of the trash.
-fn removes_or_restores(amendment: &Amendment) -> bool {
+/// Whether it deletes a service, gives one another volume, or moves a volume into or out of the trash.
+fn needs_no_data(amendment: &Amendment) -> bool {
     let volumes = [amendment.seen::<VolumeSpec>(), amendment.wanted::<VolumeSpec>()];
-    amendment.deletes() || volumes.iter().flatten().any(|volume| volume.policy.trash.is_some())
+    let services = amendment.seen::<ServiceSpec>().zip(amendment.wanted::<ServiceSpec>());
+    amendment.deletes()
+        || services.is_some_and(|(old, new)| old.volume_id() != new.volume_id())
+        || volumes.iter().flatten().any(|volume| volume.policy.trash.is_some())
 }
 
 fn place_of(cx: &Context, volume: VolumeId) -> Place {

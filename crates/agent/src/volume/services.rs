@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 
 use super::announce::still_held;
 use super::one_off::quiesce::{freezer, unlisted};
-use super::{emptying, log_directory, members, storage};
+use super::{emptying, exits, log_directory, members, storage};
 use crate::context::error::StepError;
 use crate::context::{Context, primaries, sessions};
 use crate::service::{bundles, gate, images, pairs, secrets, updates};
@@ -91,6 +91,7 @@ pub(super) async fn stop(
             tracing::debug!(%service, "cannot prepare the service's next start in advance");
         }
     }
+    let exit = Box::pin(exits::due(cx, &instance)).await;
     sessions::inspect(cx, service).await;
     cx.proxy.hold(instance.service);
     let drained = cx.proxy.drain(instance.service, WITH_VOLUME.drain).await;
@@ -101,6 +102,8 @@ pub(super) async fn stop(
             "interrupting in-flight requests"
         );
     }
+    // The last requests may have written.
+    let exit = Box::pin(exits::if_unchanged(cx, instance.volume, exit)).await;
     primaries::withdraw(cx, service).await;
     cx.services.readiness.forget(instance.service);
     cx.network.wake();
@@ -113,6 +116,9 @@ pub(super) async fn stop(
         cx.proxy.expect_sessions(service, None);
     }
     cx.proxy.release(instance.service);
+    if let Some(exit) = exit.filter(|_| stopped.is_ok()) {
+        Box::pin(exits::record(cx, instance.volume, service, exit)).await;
+    }
     match stopped {
         Ok(_) | Err(EngineError::NotHere { .. }) => Ok(()),
         Err(error) => Err(error.into()),

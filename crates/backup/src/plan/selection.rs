@@ -114,6 +114,8 @@ pub(crate) fn rewind(
         }
         all.never_run.remove(&service.spec.id);
         all.never_run.extend(earlier.never_run.get(&service.spec.id));
+        all.never_ready.remove(&service.spec.id);
+        all.never_ready.extend(earlier.never_ready.get(&service.spec.id));
         all.services.push(service);
     }
     for volume in earlier.volumes {

@@ -18,6 +18,7 @@ use flocker_base::Name;
 use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::backup::{Action, BackupCommand, Restore, Restored, RestoredItem};
 use flocker_protocol::with_hint;
+use flocker_releases::deployment::waiting::awaitable;
 use flocker_routes::acme::records;
 use flocker_transfers::{master, unless};
 use serde::{Deserialize, Serialize};
@@ -244,6 +245,7 @@ impl Coordinator<'_> {
         if services.is_empty() || services.iter().any(|service| service.stopped) {
             return Ok(());
         }
+        let services = awaitable(services, &plan.never_ready);
         self.user.await_services(&services, READY_TIMEOUT).await
     }
 

@@ -155,7 +155,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     pub(crate) allow_schedules: bool,
     /// Only show what would be restored.
-    #[arg(long)]
+    #[arg(long, visible_alias = "dry-run")]
     pub(crate) plan: bool,
 }
 

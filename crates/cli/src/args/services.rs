@@ -70,7 +70,7 @@ pub(crate) struct Deploy {
     pub(crate) check: bool,
     /// Only show what would be created, changed or left unchanged. Exits with 15 if there are
     /// changes.
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, visible_alias = "dry-run", conflicts_with = "wait")]
     pub(crate) plan: bool,
     /// Wait until every service is ready and up to date, for 5 minutes or `--timeout`. Fails if an
     /// update is rolled back.
@@ -98,6 +98,9 @@ pub(crate) struct Rollback {
     /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(crate) yes: bool,
+    /// Only check it, and show what becomes of each service and volume.
+    #[arg(long, conflicts_with = "list")]
+    pub(crate) dry_run: bool,
     /// Only list the revisions.
     #[arg(long, conflicts_with_all = ["to", "data"])]
     pub(crate) list: bool,

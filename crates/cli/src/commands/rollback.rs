@@ -21,9 +21,9 @@ use crate::render::values::{clean, time};
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended> {
-    require_terminal(args.data && !args.yes && !args.list)?;
+    require_terminal(args.data && !args.yes && !args.list && !args.dry_run)?;
     let Some(service) = &args.service else { return Box::pin(project(context, args)).await };
-    let usage = if args.list { Use::Read } else { Use::Change };
+    let usage = if args.list || args.dry_run { Use::Read } else { Use::Change };
     let service: Name = context.name_of(service, usage).await?;
     if args.list {
         let client = context.client(READING);
@@ -34,6 +34,17 @@ pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended>
             output::result(&crate::render::revisions(&list))
         };
     }
+    let request = RollbackRequest { service: service.clone(), to: args.to, data: args.data };
+    if args.dry_run {
+        let plan =
+            transfers::ask(context, |reply| Request::PlanServiceRollback(request, reply)).await?;
+        if context.json() {
+            return output::document(plan);
+        }
+        let first = format!("service {service} would return to revision {}", plan.revision);
+        let volumes = plan.volumes.iter().map(ToString::to_string);
+        return show_plan([first].into_iter().chain(plan.changes).chain(volumes));
+    }
     if args.data && !args.yes {
         confirm(
             context,
@@ -43,8 +54,7 @@ pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended>
             ),
         )?;
     }
-    let (client, request) =
-        (context.client(TIMEOUT), RollbackRequest { service, to: args.to, data: args.data });
+    let client = context.client(TIMEOUT);
     let asking = client.rollback(&request, context.steps());
     show_changed(context, unless_interrupted(asking, MAY_GO_ON).await?)
 }
@@ -57,11 +67,21 @@ async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
         to: args.to,
         point: args.point.clone(),
         data: args.data,
-        is_plan: args.data && !args.yes,
+        is_plan: args.dry_run || (args.data && !args.yes),
     };
     if request.is_plan {
         let plan = send(context, request).await?;
+        if args.dry_run && context.json() {
+            return output::document(plan);
+        }
         warn(&plan);
+        if args.dry_run {
+            let mut first =
+                format!("project {} would return to release {}", plan.project, plan.release);
+            first.extend(plan.point.as_ref().map(|name| format!(" with the data of {name}")));
+            return show_plan([first].into_iter().chain(plan.lines()));
+        }
+        plan.lines().iter().for_each(|line| output::note(&clean(line)));
         let question = format!(
             "Stop the project, and return it to release {} with its data of {}? Later writes are \
              kept as a restore point.",
@@ -77,8 +97,13 @@ async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
     }
     warn(&done);
     let lines: String =
-        done.changes.iter().chain([&done.text()]).map(|line| clean(line) + "\n").collect();
+        done.lines().iter().chain([&done.text()]).map(|line| clean(line) + "\n").collect();
     if context.quiet() { Ok(()) } else { output::result(&lines) }
+}
+
+fn show_plan(lines: impl Iterator<Item = String>) -> Result<(), Ended> {
+    let lines = String::from_iter(lines.map(|line| clean(&line) + "\n"));
+    output::result(&(lines + "nothing was changed\n"))
 }
 
 async fn send(context: &Context, request: releases::Rollback) -> Result<RolledBack, ApiError> {

@@ -83,7 +83,7 @@ async fn exchange(
     };
     // The agent undoes nothing of these, so Ctrl-C ends the command at once, with this hint.
     let hint = match request {
-        Request::Inspect { .. } => Some(NOTHING_CHANGED),
+        Request::Inspect { .. } | Request::PlanServiceRollback(..) => Some(NOTHING_CHANGED),
         Request::Rollback(..) | Request::RestorePoint(..) => Some(MAY_GO_ON),
         _ => None,
     };

@@ -44,7 +44,8 @@ a snapshot.
 
 With --all, the whole project returns to a release that 'flocker history' lists. With --data too, \
 it is stopped, its present data is kept as a restore point, and its volumes return to the restore \
-point from before the last release, or from before the first attempt if that was retried.";
+point from before the last release, or from before the first attempt if that was retried. The \
+services get the definitions that ran then. A volume that was added since keeps its data.";
 
 pub(crate) fn history() -> String {
     page(&[("Show who changed what, and when:", "flocker history -p shop")], &[NoAgent, NotFound])
@@ -55,6 +56,7 @@ pub(crate) fn rollback() -> String {
         &[
             ("Undo the last update:", "flocker rollback web"),
             ("List the revisions:", "flocker rollback db --list"),
+            ("See what would go back:", "flocker rollback --all --data --dry-run"),
             ("Undo a migration too:", "flocker rollback db --to 3 --data"),
             ("Undo a release and its migration:", "flocker rollback --all --data"),
         ],

@@ -145,5 +145,8 @@ pub(crate) fn restored(done: &Restored, style: &Style) -> String {
         );
         table.add_row([clean(&item.kind), clean(&item.name), text]);
     }
-    finish(&table, style) + if done.is_plan { "nothing was changed\n" } else { "" }
+    let undo = done.undo.iter().map(|command| format!("to undo that: {}\n", clean(command)));
+    finish(&table, style)
+        + &String::from_iter(undo)
+        + if done.is_plan { "nothing was changed\n" } else { "" }
 }

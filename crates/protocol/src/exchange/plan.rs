@@ -29,9 +29,9 @@ const DATABASE_MARKERS: &[&[&str]] = &[
     &["meta.properties", "recovery-point-offset-checkpoint"],
     &["schema.DAT"],
 ];
-const DATABASE_SUFFIXES: [&str; 6] = [".db", ".sqlite", ".sqlite3", ".duckdb", ".rdb", ".aof"];
+pub const DATABASE_SUFFIXES: [&str; 6] = [".db", ".sqlite", ".sqlite3", ".duckdb", ".rdb", ".aof"];
 /// SQLite's journals, which damage any other version of their database.
-const JOURNAL_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
+pub const JOURNAL_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {

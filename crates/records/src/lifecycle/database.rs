@@ -21,13 +21,18 @@ const IMAGES: [&str; 12] = [
 const SERVERS: [&str; 4] = ["mariadbd", "mongod", "mysqld", "postgres"];
 const PORTS: [u16; 3] = [3306, 5432, 27017];
 
+/// Whether its image is that of such a server. Each writes a transaction to disk before it acknowledges that.
+pub fn has_server_image(container: &ContainerSpec) -> bool {
+    let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
+    image.is_some_and(|image| IMAGES.contains(&image))
+}
+
 /// Whether this runs such a server, and nothing in its definition moves or closes the port.
 pub(super) fn opens_default_port(
     container: &ContainerSpec,
     command: &[String],
     variables: &BTreeMap<String, String>,
 ) -> bool {
-    let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
     let changes_port = |word: &String| {
         let option = word.trim_start_matches('-').replace('_', "-");
         ["-p", "-P", "--port"].iter().any(|flag| word.starts_with(flag))
@@ -39,7 +44,7 @@ pub(super) fn opens_default_port(
         (["PGPORT", "MYSQL_TCP_PORT"].contains(&name.as_str()) || name.ends_with("_PORT_NUMBER"))
             && value.parse::<u16>().is_ok_and(|port| !PORTS.contains(&port))
     };
-    image.is_some_and(|image| IMAGES.contains(&image))
+    has_server_image(container)
         && container.entrypoint.is_none()
         && container.port.is_none_or(|port| PORTS.contains(&port))
         && command

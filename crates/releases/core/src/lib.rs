@@ -18,15 +18,19 @@ use serde::{Deserialize, Serialize};
 mod access_rules;
 pub mod annotations;
 pub mod definitions;
+pub mod fates;
 pub mod origins;
 pub mod passes;
+pub mod ran;
 pub mod restore_points;
 pub mod spec_diff;
 pub mod summary;
 pub mod target;
+pub mod unfinished;
 
 use annotations::{RELEASE, RELEASE_HELD, RELEASE_PART};
 use definitions::{Definitions, fingerprint};
+use ran::Ran;
 
 /// How many of the newest releases are kept.
 const MAX_RELEASES: usize = 10;
@@ -34,7 +38,7 @@ const PART_BYTES: usize = 24 << 10;
 const MAX_BODY_MIB: usize = 2;
 
 /// Each side of a partition may use the same number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReleaseId {
     pub number: u32,
     pub node: StoreId,
@@ -66,6 +70,18 @@ pub struct Release {
     /// The releases that had lost to its parent.
     pub lost: Vec<ReleaseId>,
     pub undo: Undo,
+    /// What ran until then. Releases of 0.4.0 lack this and the next three.
+    #[serde(default)]
+    pub before: Option<Ran>,
+    /// The restore point that was taken before it.
+    #[serde(default)]
+    pub point: Option<String>,
+    /// The services whose exits [belong to that point](restore_points::exits).
+    #[serde(default)]
+    pub stops: BTreeSet<ServiceId>,
+    /// The command of a rollback or restore that an agent has finished after its client had lost it.
+    #[serde(default)]
+    pub resumed: Option<String>,
     /// A version vector: the newest release of each node that its author knew.
     seen: Vec<ReleaseId>,
     slot: u32,
@@ -77,6 +93,9 @@ pub struct Release {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
     pub release: Option<u32>,
+    /// What ran under that release.
+    #[serde(default)]
+    pub ran: Option<Ran>,
     pub point: Option<String>,
     pub first_attempt: WallTime,
 }
@@ -146,6 +165,10 @@ impl Release {
             has_failed_parent: false,
             lost: rivals(&whole).map(|rival| rival.id).collect(),
             undo: Undo::default(),
+            before: Ran::now(view, project),
+            point: None,
+            stops: BTreeSet::new(),
+            resumed: None,
             seen: seen.into_values().collect(),
             slot: 0,
             parts: 0,
@@ -237,8 +260,14 @@ pub fn kept(view: &MapView, project: &Name) -> Vec<Release> {
 }
 
 fn pinned(view: &MapView, project: &Name) -> BTreeSet<u32> {
-    let points = restore_points::all(view, project).into_iter().filter_map(|point| point.release);
-    points.chain(headers(view, project).first().and_then(|newest| newest.undo.release)).collect()
+    let mut numbers = BTreeSet::new();
+    for point in restore_points::all(view, project) {
+        numbers.extend(point.ran.iter().flat_map(Ran::releases).chain(point.release));
+    }
+    if let Some(Release { before, undo, .. }) = headers(view, project).first() {
+        numbers.extend(before.iter().chain(&undo.ran).flat_map(Ran::releases).chain(undo.release));
+    }
+    numbers
 }
 
 /// Those of a list, newest first, that were made without the knowledge of the first, and have lost to it.

@@ -7,10 +7,12 @@ use flocker_plan::deploy::project::set_of;
 use flocker_replicate::Guid;
 use serde::{Deserialize, Serialize};
 
+pub mod exits;
 pub mod pins;
 pub mod retention;
 
 use crate::annotations::RESTORE_POINT;
+use crate::ran::Ran;
 
 /// A node goes round this many keys of a project, so that a late removal does not hit a key's next point.
 const SLOTS: u64 = 32;
@@ -51,6 +53,9 @@ pub struct RestorePoint {
     pub cause: Cause,
     /// The release that was current.
     pub release: Option<u32>,
+    /// What ran. Points of 0.4.0 do not say.
+    #[serde(default)]
+    pub ran: Option<Ran>,
     /// The longest pause of any volume's writers.
     pub pause_us: u64,
     pub volumes: Vec<PointVolume>,
@@ -61,12 +66,22 @@ pub struct PointVolume {
     pub id: VolumeId,
     pub name: Name,
     pub snapshot: Option<Guid>,
+    /// The same with what its services saved when they [exited](exits). It has a record of its own.
+    #[serde(skip)]
+    pub after_exit: Option<Guid>,
     /// When the volume last had this state, as far as is known.
     pub taken: WallTime,
     /// Whether its master took the snapshot for this point. If not, it is the newest that a live node had.
     pub is_fresh: bool,
     /// Why it is not known to be from the common instant.
     pub fault: Option<String>,
+}
+
+impl PointVolume {
+    /// The snapshots that can stand for it, the better one first.
+    pub fn snapshots(&self) -> impl Iterator<Item = Guid> + use<> {
+        self.after_exit.into_iter().chain(self.snapshot)
+    }
 }
 
 impl RestorePoint {
@@ -108,10 +123,23 @@ pub fn is_generated(name: &str) -> bool {
     })
 }
 
+/// The points of all projects, each with its key.
+fn stored(view: &MapView) -> impl Iterator<Item = ((Name, String), RestorePoint)> {
+    RESTORE_POINT.all(view).filter_map(|(key, point)| {
+        let mut point = point?;
+        exits::complete(view, &key, &mut point);
+        Some((key, point))
+    })
+}
+
 /// A project's points, newest first.
 pub fn all(view: &MapView, project: &Name) -> Vec<RestorePoint> {
-    let stored = RESTORE_POINT.under(view, project);
-    let mut points: Vec<_> = stored.filter_map(|(_, point)| point?).collect();
+    let mut points = Vec::new();
+    for (slot, point) in RESTORE_POINT.under(view, project) {
+        let Some(mut point) = point.flatten() else { continue };
+        exits::complete(view, &(project.clone(), slot), &mut point);
+        points.push(point);
+    }
     points.sort_by_key(|point| std::cmp::Reverse((point.number, point.taken)));
     points
 }
@@ -122,8 +150,8 @@ pub fn find(view: &MapView, project: &Name, name: &str) -> Option<RestorePoint> 
 
 /// A volume's snapshots that belong to points, with the points' names.
 pub fn snapshots(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
-    let points = RESTORE_POINT.all(view).filter_map(|(_, point)| point);
-    points.filter_map(|point| point.volume(volume)?.snapshot.map(|id| (point.name, id))).collect()
+    let points = stored(view).map(|(_, point)| point);
+    points.filter_map(|it| it.volume(volume)?.snapshots().next().map(|id| (it.name, id))).collect()
 }
 
 /// The changes that store a point, and remove those that it displaces or whose volumes were purged.
@@ -154,9 +182,8 @@ pub fn remove_if(
     view: &MapView,
     is_removed: impl Fn(&Name, &RestorePoint) -> bool,
 ) -> Vec<Annotation> {
-    RESTORE_POINT
-        .all(view)
-        .filter(|(key, point)| point.as_ref().is_some_and(|point| is_removed(&key.0, point)))
+    stored(view)
+        .filter(|(key, point)| is_removed(&key.0, point))
         .map(|(key, _)| RESTORE_POINT.set(&key, &None))
         .collect()
 }

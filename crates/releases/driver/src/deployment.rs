@@ -42,12 +42,15 @@ pub mod waiting;
 mod writer;
 
 use crate::context::ReleaseContext;
-use crate::{revisions, services};
+use crate::{revisions, service_rollback, services};
 use rules::{RuleChange, Rules};
 use writer::{Mode, Writer};
 
-/// Continues a deployment, removal or rollback of a project whose agent has died.
+/// Continues a deployment, removal or rollback whose agent has died.
 pub async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
+    if op.kind() == Kind::Rollback && service_rollback::is_own(op) {
+        return Box::pin(service_rollback::resume(cx, op)).await;
+    }
     let Subject::Project(project) = op.subject() else { return Ok(()) };
     converge::run(cx, &project, false).await?;
     match op.kind() {

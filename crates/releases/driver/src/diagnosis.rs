@@ -1,13 +1,14 @@
-//! Reports the releases that are not fully applied, and those that have lost to a rival.
+//! Reports the releases that are not fully applied, those that have lost to a rival, and unfinished rollbacks.
 
 use std::time::Duration;
 
 use flocker_agent::context::Context;
+use flocker_agent::state::operation_records::{self, Subject};
 use flocker_base::{Name, WallTime};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
 use flocker_releases_core::target::Target;
-use flocker_releases_core::{Cause, Release, passes};
+use flocker_releases_core::{Cause, Release, passes, unfinished};
 
 /// For so long, a new release is shown only as an operation.
 const FIRST_PASS: Duration = Duration::from_secs(30);
@@ -18,6 +19,7 @@ pub fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
         let own =
             incomplete(view, &project, cx.clock.wall()).into_iter().chain(lost(cx, view, &project));
         found.extend(own.map(|own| own.command(format!("flocker history -p {project}"))));
+        found.extend(half_rolled_back(view, &project));
     }
     found
 }
@@ -35,6 +37,21 @@ fn incomplete(view: &MapView, project: &Name, now: WallTime) -> Option<Finding> 
     let text = format!("release {number} of project {project} is not fully applied yet");
     let id = Kind::ReleaseIncomplete.of_item(project.as_str());
     Some(Finding::warning(id, text).transient().reason(&reason))
+}
+
+/// A deployment or a `down` takes an unfinished rollback out of status, and leaves its data as it is.
+fn half_rolled_back(view: &MapView, project: &Name) -> Option<Finding> {
+    let mark = unfinished::read(view, project)?;
+    let subject = Subject::Project(project.clone());
+    let mut records = operation_records::all(view).into_iter().map(|stored| stored.record);
+    if records.any(|record| record.kind.replaces_data() && record.subject == subject) {
+        return None;
+    }
+    let text = format!(
+        "the rollback of project {project} is unfinished, and its volumes may be from different times"
+    );
+    let id = Kind::OperationInterrupted.of_item(format!("rollback/{project}"));
+    Some(Finding::warning(id, text).command(mark.rollback?))
 }
 
 fn lost(cx: &Context, view: &MapView, project: &Name) -> Option<Finding> {

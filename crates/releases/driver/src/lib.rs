@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `deployment` | commits a release, converges on it, and rolls a project back or removes it |
 //! | `restore_point` | snapshots a project's volumes at one instant, and sets them back |
-//! | `services`, `revisions`, `reruns` | requests about one service |
+//! | `services`, `revisions`, `service_rollback`, `reruns` | requests about one service |
 //! | `lifecycle`, `rollout` | start and stop a project in order; wait until services are ready |
 //! | `isolation` | restricts a copy of a project |
 //! | `diagnosis` | releases that are not fully applied |
@@ -21,4 +21,5 @@ pub mod reruns;
 pub mod restore_point;
 pub mod revisions;
 pub mod rollout;
+pub mod service_rollback;
 pub mod services;

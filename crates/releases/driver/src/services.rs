@@ -11,6 +11,7 @@ use flocker_agent::context::rpc_client::{self, call_peer};
 use flocker_agent::diagnosis::examination;
 use flocker_agent::rpc::{Reply, Request, ServiceReport};
 use flocker_agent::service::{docker_stops, pairs, stateless, stats};
+use flocker_agent::state::operation_records::Subject;
 use flocker_agent::volume::pending_edits::{self, Outcome, master_of};
 use flocker_api::{
     ApiError, ErrorCode, Progress, ServiceChanged, ServiceDetails, ServiceReply, ServiceRequest,
@@ -254,6 +255,9 @@ pub async fn mark_stopped(
     if wanted.stopped != stopped {
         if !stopped {
             pairs::require_recovered(cx, &wanted)?;
+        }
+        if let Subject::Project(project) = Subject::of_service(&cx.map_view(), name) {
+            replacement::drop_outdated_mark(cx, &project).await?;
         }
         wanted.stopped = stopped;
         amend(cx, &wanted).await?;

@@ -106,6 +106,82 @@ pub fn restore(
     Ok(Restored { copied, kept: kept.map(|kept| below(folder, &kept)) })
 }
 
+/// Like [`restore`], for a file whose companions have its name with one of these suffixes. Afterwards it has the
+/// companions that the snapshot has, and no others. The previous ones are kept as companions of the previous file.
+///
+/// # Errors
+/// As [`restore`]. Nothing is renamed until everything has been copied.
+pub fn restore_with_companions(
+    tree: &dyn Tree,
+    (path, suffixes): (&[u8], &[&str]),
+    live: &Path,
+    aside: &str,
+    may: &dyn Fn() -> Result<()>,
+) -> Result<Restored> {
+    let root = Root::open(live).map_err(|e| BackendError::io("open", live, e))?;
+    tree.look(path)?.ok_or_else(|| not_there("file", path))?;
+    let (folder, name) = split(path).ok_or_else(|| not_there("file below", path))?;
+    make_way(&root, tree, folder)?;
+    let failed = |e: io::Error| BackendError::io("restore", root.display(path), e);
+    let at = root.folder(folder).map_err(failed)?;
+    let suffixes = Vec::from_iter([""].iter().chain(suffixes).map(|suffix| suffix.as_bytes()));
+    let (mut copied, mut staged) = (Copied::default(), Vec::new());
+    for suffix in &suffixes {
+        let source = [path, suffix].concat();
+        if let Some(found) = tree.look(&source)? {
+            let partial = Partial::begin(&at, aside).map_err(failed)?;
+            let one = Writer::run(&root, tree, &source, found, &below(folder, &partial.name))?;
+            (copied.files, copied.bytes) = (copied.files + one.files, copied.bytes + one.bytes);
+            staged.push((partial, [name, suffix].concat()));
+        }
+    }
+    syncfs(&at).map_err(|e| failed(e.into()))?;
+    may()?;
+    let kept = set_aside(&at, name, &suffixes, aside).map_err(failed)?;
+    for (partial, name) in &staged {
+        partial.rename(name).map_err(failed)?;
+    }
+    syncfs(&at).map_err(|e| failed(e.into()))?;
+    Ok(Restored { copied, kept: kept.map(|kept| below(folder, &kept)) })
+}
+
+/// Renames the files that have a name with one of these suffixes, the last suffix first, so that no companion
+/// stays without its file. Returns the new name if there was any.
+fn set_aside(
+    at: &OwnedFd,
+    name: &[u8],
+    suffixes: &[&[u8]],
+    aside: &str,
+) -> io::Result<Option<Vec<u8>>> {
+    let existing = |name: &[u8]| {
+        let mut found = Vec::new();
+        for suffix in suffixes {
+            if !is_free(at, &[name, suffix].concat())? {
+                found.push(*suffix);
+            }
+        }
+        Ok::<_, io::Error>(found)
+    };
+    let present = existing(name)?;
+    if present.is_empty() {
+        return Ok(None);
+    }
+    for kept in names(name, aside) {
+        if existing(&kept)?.is_empty() {
+            for suffix in present.iter().rev() {
+                rustix::fs::renameat(
+                    at,
+                    [name, suffix].concat(),
+                    at,
+                    [&kept[..], suffix].concat(),
+                )?;
+            }
+            return Ok(Some(kept));
+        }
+    }
+    Err(io::ErrorKind::AlreadyExists.into())
+}
+
 /// Makes the folders on the way that are missing, as the snapshot has them.
 fn make_way(root: &Root, tree: &dyn Tree, folder: &[u8]) -> Result<()> {
     let ends = folder.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);

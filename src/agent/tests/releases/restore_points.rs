@@ -9,16 +9,16 @@ use flocker_gossip::membership::Liveness;
 use flocker_protocol::restore_points::PointRequest;
 use flocker_releases::restore_point;
 use flocker_releases::restore_point::participant::answer;
-use flocker_releases::restore_point::requests::{
-    entries, keep_if_complete, replication, run, set_back,
-};
+use flocker_releases::restore_point::replication;
+use flocker_releases::restore_point::requests::{entries, keep_if_complete, run};
+use flocker_releases::restore_point::set_back::DataPlan;
 use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
-use crate::api::{Destination, ErrorCode, MoveRequest, Operations as _};
+use crate::api::{ApiError, Destination, ErrorCode, MoveRequest, Operations as _};
 use crate::engine::fake::Operation as EngineOperation;
 use crate::engine::{Engine as _, Hold};
 
@@ -50,6 +50,17 @@ async fn move_to(cluster: &TestCluster, service: &str, node: usize) {
         target.api.move_service(request, mpsc::channel(64).0).await.expect("moves");
     }
     cluster.settle().await;
+}
+
+/// Sets the volumes of all services back, and returns a sentence for each and the warnings.
+async fn set_back(
+    node: &TestNode,
+    project: &str,
+    point: &RestorePoint,
+) -> Result<(Vec<String>, Vec<String>), ApiError> {
+    let services = Vec::from_iter(node.cx.map_view().services().map(|listed| listed.spec.clone()));
+    let mut plan = Box::pin(DataPlan::of_point(&node.cx, &name(project), point, &services)).await?;
+    Ok((plan.carry_out(&node.cx).await?, plan.warnings))
 }
 
 async fn take(node: &TestNode) -> RestorePoint {
@@ -179,17 +190,12 @@ async fn volumes_go_back_and_forth_after_a_move_and_a_failover() {
     cluster.heal().await;
     cluster.settle().await;
     for index in [0, 0, 1] {
-        let done = set_back(&node.cx, &name("test"), &points[index], &mut Vec::new())
-            .await
-            .expect("goes back");
+        let (done, _) = set_back(node, "test", &points[index]).await.expect("goes back");
         assert!(done.iter().all(|text| text.contains("kept as branch")), "{done:?}");
         assert_eq!(read(&cluster, "db").await, index.to_string());
         assert_eq!(read(&cluster, "web").await, index.to_string());
     }
-    assert_eq!(
-        set_back(&node.cx, &name("other"), &points[0], &mut Vec::new()).await,
-        Ok(Vec::new())
-    );
+    assert_eq!(set_back(node, "other", &points[0]).await, Ok((Vec::new(), Vec::new())));
 }
 
 #[tokio::test]
@@ -207,8 +213,7 @@ async fn a_point_that_has_lost_a_snapshot_says_so_and_sets_nothing_back() {
     let listed = entries(&node.cx, &name("test")).await;
     assert!(listed[0].missing.is_empty());
     assert_eq!(listed[1].missing, [name("rows")]);
-    let error =
-        set_back(&node.cx, &name("test"), &point, &mut Vec::new()).await.expect_err("is refused");
+    let error = set_back(node, "test", &point).await.expect_err("is refused");
     assert_eq!(error.code, ErrorCode::NotFound);
     assert_eq!(read(&cluster, "web").await, "new");
 }
@@ -260,8 +265,7 @@ async fn data_is_set_back_only_if_no_failover_would_undo_that_or_it_says_so() {
     let node = &cluster.nodes[1];
     let point = take(node).await;
     cluster.isolate(0).await;
-    let mut warnings = Vec::new();
-    set_back(&node.cx, &name("test"), &point, &mut warnings).await.expect("goes back");
+    let (_, warnings) = set_back(node, "test", &point).await.expect("goes back");
     assert!(
         warnings.len() == 2 && warnings.iter().all(|text| text.contains("node-1")),
         "{warnings:?}"

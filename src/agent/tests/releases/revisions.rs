@@ -1,6 +1,6 @@
 //! Tests of `flocker_releases::revisions` on whole agents.
 
-use flocker_releases::revisions::rollback;
+use flocker_releases::service_rollback::run as rollback;
 use tokio::sync::mpsc;
 
 use crate::agent::wiring::testing::{TestCluster, name};

@@ -24,6 +24,7 @@ fn history_with(project: &'static str, line: &str, outcome: Outcome, found: usiz
         epoch: Epoch::ZERO,
         started: Duration::ZERO,
         at: Duration::from_secs(second as u64),
+        is_on_exit: false,
     }));
     history.actions.push(Action {
         name: "command",

@@ -21,7 +21,7 @@ pub(super) fn make_plan(cx: &ReleaseContext, task: &Task) -> Result<Plan, ApiErr
     let view = cx.map_view();
     let selected = &task.choice.selected;
     let saved = &selected.saved;
-    let current = definitions::capture(cx, None);
+    let current = definitions::records(cx, None);
     let services = saved.service_specs().map(|service| draft(unit(service), service)).collect();
     let ruled = saved.services.iter().filter(|service| !service.rules.is_empty());
     let rules: rules::Rules =
@@ -51,6 +51,13 @@ pub(super) fn make_plan(cx: &ReleaseContext, task: &Task) -> Result<Plan, ApiErr
         }
         _ => error,
     })?;
+    if task.request.member.is_none() && task.request.path.is_none() {
+        plan.warnings.extend(plan.volumes.iter().flat_map(|it| &it.emptied).map(|member| {
+            format!(
+                "volume {member} is not in the backup, and is emptied; its data stays in the branch"
+            )
+        }));
+    }
     plan.report.points.clone_from(&task.choice.points);
     plan.warnings.extend(task.choice.warnings.iter().cloned());
     for (service, why) in &task.unisolated {

@@ -14,11 +14,14 @@ use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::Edit;
 use flocker_protocol::backup::{Action, Attachments, BackupCommand, Policy};
 use flocker_protocol::messages::{Import, Mode, VolumeCommand};
+use flocker_protocol::releases::Rollback;
 use flocker_records::annotations::{BACKUP_OUTSIDE_POOL, BACKUP_POLICY, BACKUP_RESTORE};
 use flocker_records::restores;
 use flocker_releases::deployment::replacement;
-use flocker_releases::{lifecycle, restore_point};
-use flocker_releases_core::restore_points::{self, Cause};
+use flocker_releases::lifecycle;
+use flocker_releases::restore_point::set_back::DataPlan;
+use flocker_releases_core::restore_points::{self, RestorePoint};
+use flocker_releases_core::unfinished;
 use flocker_transfers::endpoint::REPLICATE_TIMEOUT;
 use flocker_transfers::{End, Site, WORK_TIMEOUT, master, unless};
 use indicatif::HumanBytes;
@@ -63,6 +66,23 @@ fn is_half_restored(cx: &Context, project: &Name) -> bool {
     restore_points::volumes_of(&view, project)
         .iter()
         .any(|volume| BACKUP_RESTORE.contains(&view, volume))
+}
+
+/// The restore point from before the first attempt at replacing a project's data.
+fn undo_point(cx: &Context, project: &Name) -> Option<RestorePoint> {
+    let view = cx.map_view();
+    restore_points::find(&view, project, &unfinished::read(&view, project)?.undo)
+}
+
+/// The members that keep their data get it from the undo point, which must therefore have their present state.
+fn require_kept_members(plan: &Plan, undo: &RestorePoint) -> Result<(), ApiError> {
+    let groups = plan.volumes.iter().filter(|volume| !volume.kept.is_empty());
+    let Some(stale) = groups.filter_map(|it| undo.volume(it.id)).find(|it| !it.is_fresh) else {
+        return Ok(());
+    };
+    let why = stale.fault.as_deref().unwrap_or_default();
+    let text = format!("cannot keep the later volumes of group {}: {why}", stale.name);
+    Err(ApiError::new(ErrorCode::Busy, text))
 }
 
 /// An earlier restore may have filled a volume that has been written to since. A resumption must not skip it.
@@ -117,13 +137,49 @@ impl Coordinator<'_> {
                 self.transfer.links[end].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
             let late = self.replicate_restored(end, plan.volumes[index].id).await?;
             unless_stalled(self.user.warn(late)).await;
+            Box::pin(self.return_kept_members(&plan.volumes[index])).await?;
         }
+        for project in replaced_projects(&cx, task, plan) {
+            let Some(point) = undo_point(&cx, &project) else { continue };
+            let mut warnings = Vec::new();
+            let point = replacement::undo_point(&cx, op, (&project, point.name), &mut warnings);
+            unless_stalled(self.user.warn(warnings)).await;
+            let undo =
+                Rollback { project, to: None, point: Some(point), data: true, is_plan: false };
+            plan.report.undo.push(undo.command());
+        }
+        Ok(())
+    }
+
+    /// A backup replaces a whole group. The members that it lacks get their data back from the undo point.
+    async fn return_kept_members(&self, volume: &PlannedVolume) -> Result<(), ApiError> {
+        let view = self.cx.map_view();
+        if volume.kept.is_empty() {
+            return Ok(());
+        }
+        let point = point::project_of(&view, volume.id).and_then(|it| undo_point(&self.cx, it));
+        let saved = point.as_ref().and_then(|point| point.volume(volume.id));
+        let warnings =
+            if let Some((saved, snapshot)) = saved.and_then(|it| Some((it, it.snapshot?))) {
+                let mut data =
+                    DataPlan::of_snapshot(&self.cx, &saved.name, snapshot, &volume.kept).await?;
+                data.carry_out(&self.cx).await?;
+                data.warnings
+            } else {
+                let emptied =
+                    |member| format!("volume {member} is emptied; its data stays in a branch");
+                volume.kept.iter().map(emptied).collect()
+            };
+        unless_stalled(self.user.warn(warnings)).await;
         Ok(())
     }
 
     async fn start_again(&self, task: &Task, plan: &Plan) {
         for project in replaced_projects(&self.cx, task, plan) {
+            let mark = unfinished::read(&self.cx.map_view(), &project);
+            let is_half_rolled_back = mark.is_some_and(|mark| mark.rollback.is_some());
             if !is_half_restored(&self.cx, &project)
+                && !is_half_rolled_back
                 && let Err(error) = Box::pin(replacement::give_up(&self.cx, &project)).await
             {
                 unless_stalled(
@@ -169,10 +225,9 @@ impl Coordinator<'_> {
             ))
             .await;
             Box::pin(replacement::stop(cx, &project, &unheard)).await?;
-            if !is_half_restored(cx, &project) {
-                let volumes = restore_points::volumes_of(&cx.map_view(), &project);
-                Box::pin(restore_point::take(cx, &project, &volumes, Cause::Rollback, &op.by()))
-                    .await?;
+            if !is_half_restored(cx, &project) || undo_point(cx, &project).is_some() {
+                let undo = Box::pin(replacement::keep_undo_point(cx, op, &project)).await?;
+                require_kept_members(plan, &undo)?;
             }
         }
         if task.request.leaves_stopped && task.request.selection.volume.is_some() {

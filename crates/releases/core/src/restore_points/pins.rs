@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flocker_base::{BootTime, VolumeId, WallTime};
+use flocker_base::{BootTime, Name, VolumeId, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_replicate::{Guid, PoolSpace};
 
 use super::retention::MAX_AGE;
-use crate::annotations::RESTORE_POINT;
+use super::stored;
+use crate::annotations::{RESTORE_POINT, RESTORE_POINT_EXIT};
+use crate::unfinished;
 
 /// How long a master keeps a round's results and snapshots for a coordinator that has yet to record them.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(180);
@@ -19,8 +21,10 @@ pub type Snapshot = (VolumeId, Guid);
 #[derive(Default)]
 pub struct Pins {
     /// Of the records from which `recorded` was decoded.
-    digest: Option<blake3::Hash>,
-    /// Each with the time of its point, unless that is named.
+    digests: Option<[blake3::Hash; 2]>,
+    /// The points that an unfinished rollback or restore needed then.
+    needed: Vec<(Name, String)>,
+    /// Each with the time of its point, unless that is named or needed.
     recorded: Vec<(Snapshot, Option<WallTime>)>,
     unrecorded: BTreeMap<Snapshot, BootTime>,
 }
@@ -31,19 +35,24 @@ impl Pins {
         self.unrecorded.insert(snapshot, now + RECORD_TIMEOUT);
     }
 
-    pub fn refresh(&mut self, view: &MapView, now: BootTime) {
+    /// `targets` are the points to which rollbacks have begun to return, each with its project.
+    pub fn refresh(&mut self, view: &MapView, targets: Vec<(Name, String)>, now: BootTime) {
         self.unrecorded.retain(|_, until| now < *until);
-        let digest = RESTORE_POINT.digest(view);
-        if self.digest.replace(digest) == Some(digest) {
+        let digests = Some([RESTORE_POINT.digest(view), RESTORE_POINT_EXIT.digest(view)]);
+        let needed = [targets, unfinished::undo_points(view)].concat();
+        if (digests, &needed) == (self.digests, &self.needed) {
             return;
         }
+        (self.digests, self.needed) = (digests, needed);
         self.recorded.clear();
-        for point in RESTORE_POINT.all(view).filter_map(|(_, point)| point) {
-            for snapshot in
-                point.volumes.iter().filter_map(|volume| Some((volume.id, volume.snapshot?)))
-            {
-                self.unrecorded.remove(&snapshot);
-                self.recorded.push((snapshot, (!point.is_named()).then_some(point.taken)));
+        for ((project, _), point) in stored(view) {
+            let is_lasting =
+                point.is_named() || self.needed.contains(&(project, point.name.clone()));
+            for volume in &point.volumes {
+                for snapshot in volume.snapshots().map(|id| (volume.id, id)) {
+                    self.unrecorded.remove(&snapshot);
+                    self.recorded.push((snapshot, (!is_lasting).then_some(point.taken)));
+                }
             }
         }
     }

@@ -63,6 +63,7 @@ mod tests {
             id: VolumeId::from_bytes([1; 16]),
             name: Name::new("data").unwrap(),
             snapshot: None,
+            after_exit: None,
             taken: WallTime::default(),
             is_fresh: true,
             fault: None,

@@ -4,20 +4,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use flocker_agent::catalog::browse::find;
-use flocker_agent::catalog::selector::{format_time, id};
+use flocker_agent::catalog::selector::{format_time, id, moment};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::find_volume;
 use flocker_api::{ApiError, ProjectRequest};
-use flocker_base::{Name, WallTime};
+use flocker_base::{Name, VolumeId, WallTime};
+use flocker_gossip::map::MapView;
 use flocker_manifest::PolicyDraft;
 use flocker_plan::deploy::project::cloning::Cloning;
-use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
+use flocker_releases_core::fates::{Fate, Saved, VolumeFate, fate};
+use flocker_releases_core::restore_points::{self, Cause, PointVolume, RestorePoint};
+use flocker_replicate::SnapshotInfo;
 use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::volumes;
 use tokio::sync::mpsc;
 
 use crate::context::ReleaseContext;
-use crate::restore_point;
+use crate::restore_point::{self, set_back};
 
 /// A volume to create, and the snapshot that it starts from.
 pub(crate) struct VolumeClone {
@@ -28,11 +31,17 @@ pub(crate) struct VolumeClone {
     taken_at: Option<WallTime>,
     /// Why it is not from the same instant as the others.
     fault: Option<String>,
+    /// Whether the original is newer than that time. The deployment then creates this volume empty.
+    is_empty: bool,
 }
 
 impl fmt::Display for VolumeClone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, original, taken_at, fault, .. } = self;
+        if self.is_empty {
+            let fate = VolumeFate { volume: name.clone(), fate: Fate::CreatedEmpty };
+            return write!(f, "{fate}, because {original} did not exist yet");
+        }
         let time = taken_at.map_or_else(|| "now".to_owned(), format_time);
         write!(f, "volume {name} is a clone of {original} as of {time}")?;
         fault.iter().try_for_each(|why| write!(f, ", not of the project's common instant: {why}"))
@@ -80,15 +89,33 @@ async fn select(
     point: Option<&RestorePoint>,
     at: Option<&str>,
 ) -> Result<Vec<VolumeClone>, ApiError> {
-    let mut clones = Vec::new();
+    let (mut clones, mut too_early) = (Vec::new(), None);
     for (name, original) in cloning.volumes.clone() {
-        let mut clone = VolumeClone { name, original, snapshot: None, taken_at: None, fault: None };
+        let mut clone = VolumeClone {
+            name,
+            original,
+            snapshot: None,
+            taken_at: None,
+            fault: None,
+            is_empty: false,
+        };
         if let Some(at) = at {
             let volume = find_volume(cx, &clone.original)?.spec.id;
             let saved = point.and_then(|point| point.volume(volume));
-            let selector =
-                saved.and_then(|saved| saved.snapshot.as_ref()).map_or_else(|| at.to_owned(), id);
-            let info = Box::pin(find(cx, &clone.original, &selector)).await?.snapshot.info;
+            let info = match Box::pin(snapshot(cx, &clone.original, saved, at)).await {
+                Ok(info) => info,
+                Err(error) => {
+                    let time = point.map(|point| point.taken).or(moment(at, cx.clock.wall()));
+                    let is_newer = saved.is_none() && time.is_some_and(|it| is_newer(volume, it));
+                    let source = if is_newer { Saved::Nothing } else { Saved::Lost };
+                    if fate(source, false, true) == Some(Fate::Missing) {
+                        return Err(error);
+                    }
+                    too_early.get_or_insert(error);
+                    clones.push(VolumeClone { is_empty: true, ..clone });
+                    continue;
+                }
+            };
             clone.snapshot = Some(id(&info.guid));
             clone.taken_at = Some(
                 saved.filter(|saved| saved.is_fresh).map_or(info.taken_at, |saved| saved.taken),
@@ -100,7 +127,38 @@ async fn select(
         }
         clones.push(clone);
     }
-    Ok(clones)
+    // A time before all volumes is a mistake.
+    too_early.filter(|_| clones.iter().all(|clone| clone.is_empty)).map_or(Ok(clones), Err)
+}
+
+async fn snapshot(
+    cx: &Arc<Context>,
+    volume: &Name,
+    saved: Option<&PointVolume>,
+    at: &str,
+) -> Result<SnapshotInfo, ApiError> {
+    if let Some(after_exit) = saved.and_then(|saved| saved.after_exit)
+        && let Ok(found) = find(cx, volume, &id(&after_exit)).await
+    {
+        return Ok(found.snapshot.info);
+    }
+    let selector =
+        saved.and_then(|saved| saved.snapshot.as_ref()).map_or_else(|| at.to_owned(), id);
+    Ok(find(cx, volume, &selector).await?.snapshot.info)
+}
+
+/// Ids begin with the time of their creation.
+fn is_newer(volume: VolumeId, than: WallTime) -> bool {
+    volume >= VolumeId::new(than, [0; 10])
+}
+
+/// A note for each volume that the source has lost since the point.
+pub(super) fn missing(view: &MapView, request: &ProjectRequest) -> Vec<String> {
+    let source = request.clone_from.as_ref();
+    let point = source.and_then(|it| restore_points::find(view, &it.project, it.at.as_deref()?));
+    let volumes = point.into_iter().flat_map(|point| point.volumes);
+    let removed = volumes.filter(|volume| set_back::present(view, volume.id).is_none());
+    removed.map(|it| VolumeFate { volume: it.name, fate: Fate::Missing }.to_string()).collect()
 }
 
 pub(super) async fn create(
@@ -108,7 +166,8 @@ pub(super) async fn create(
     clones: Vec<VolumeClone>,
 ) -> Result<(), ApiError> {
     let (progress, _) = mpsc::channel(1);
-    for VolumeClone { name, original, snapshot, .. } in clones {
+    for VolumeClone { name, original, snapshot, .. } in clones.into_iter().filter(|it| !it.is_empty)
+    {
         let policy = PolicyDraft::default();
         let clone = volumes::clone(cx, &original, snapshot, vec![name], policy, &progress);
         Box::pin(clone).await?;

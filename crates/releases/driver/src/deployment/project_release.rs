@@ -13,6 +13,7 @@ use flocker_manifest::Deployment;
 use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::{check_unlinked, unit};
 use flocker_plan::deploy::{Existing, Plan};
+use flocker_plan::model::Decode as _;
 use flocker_releases_core::Cause;
 use flocker_releases_core::definitions::{Secret, Service, owns};
 use flocker_routes::route_rules;
@@ -57,6 +58,17 @@ impl Deployed {
         }
         let mut reply = DeployReply { changes, warnings: plan.shortfalls.clone() };
         reply.changes.extend(plan.changes.iter().cloned());
+        // Only `flocker run` defines such a service.
+        if self.deployment.services.iter().any(|own| own.engine.options().setup().on_demand) {
+            for secret in draft.keep_what_is_in_use() {
+                reply
+                    .changes
+                    .retain(|it| it.record != ChangedRecord::Secret || it.name != secret.as_str());
+                reply.warnings.push(format!(
+                    "secret {secret} keeps its deployed value, which differs from the one here"
+                ));
+            }
+        }
         let ruled = rules::rule_changes(cx, (&self.deployment, &self.rules), &plan.services);
         report_returning_routes(&view, &plan, &mut draft, &mut reply);
         let policy_only = plan.policy_only(&existing);

@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::barrier::catch_up;
-use flocker_agent::context::capabilities;
 use flocker_agent::context::operation::{self, Operation};
+use flocker_agent::context::{capabilities, edits};
 use flocker_agent::service::bundles;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode, Progress};
+use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::route::rules::Rules;
 use flocker_protocol::releases::{Rollback, RolledBack};
 use flocker_protocol::with_hint;
+use flocker_records::restores;
 use flocker_releases_core::ReleaseId;
-use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
+use flocker_releases_core::restore_points::RestorePoint;
 use flocker_snapshots::context::SnapshotContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -21,10 +23,11 @@ use tokio::sync::mpsc;
 mod plan;
 
 use super::release::{after_change, record_present};
-use super::waiting::{Awaited, startable};
+use super::waiting::{Awaited, startable_without};
 use super::{converge, image_pins, late_members, replacement};
 use crate::context::ReleaseContext;
-use crate::restore_point::{self, requests as points};
+use crate::restore_point::requests as points;
+use crate::restore_point::set_back::DataPlan;
 use plan::Plan;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -36,7 +39,7 @@ const RELEASE: &str = "release";
 /// What another agent needs to continue.
 #[derive(Serialize, Deserialize)]
 struct Parameters {
-    /// With an explicit target.
+    /// With data, it names its restore point.
     request: Rollback,
     /// The release that is replaced.
     from: Option<ReleaseId>,
@@ -53,16 +56,25 @@ pub async fn run(
     if request.data {
         replacement::check_names(&cx.map_view(), project)?;
     }
-    let mut report = Box::pin(Plan::new(&cx.map_view(), &request)?.check(cx)).await?;
+    let mut report =
+        Box::pin(Plan::new(&cx.map_view(), &request, cx.clock.wall())?.check(cx, request.is_plan))
+            .await?;
     if request.is_plan {
         return Ok(report);
     }
-    let request = report.request();
+    let command = report.request().command();
+    // Without data, only the default target gives what ran in place of what a release has recorded.
+    let request = if request.data { report.request() } else { request.clone() };
     let subject = Subject::Project(project.clone());
-    let op = operation::begin(cx, subject, Kind::Rollback, request.command()).await?;
+    let op = operation::begin(cx, subject, Kind::Rollback, command.clone()).await?;
     converge::before_release(cx, project).await;
     // Another operation may have come first.
-    Plan::new(&cx.map_view(), &request)?;
+    let plan = Plan::new(&cx.map_view(), &request, cx.clock.wall())?;
+    if plan.report().release != report.release {
+        return Err(ApiError::new(ErrorCode::Busy, "the project has just got another release"));
+    }
+    let never_ready = plan.never_ready().clone();
+    drop(plan);
     record_present(cx, project)?;
     let from = flocker_releases_core::requested(&cx.map_view(), project);
     op.set_parameters(&Parameters { request: request.clone(), from })?;
@@ -70,13 +82,12 @@ pub async fn run(
 
     let result = Box::pin(advance(cx, &op, &request, &mut report, progress)).await;
     let awaited = Awaited::project(cx, project);
-    let result = result.map_err(|error| {
-        with_hint(after_change(error), &format!("to continue: {}", request.command()))
-    });
+    let result =
+        result.map_err(|error| with_hint(after_change(error), &format!("to continue: {command}")));
     op.end_or_stand(result).await?;
     let ready = async {
         let left = awaited.until_applied(cx, READY_TIMEOUT, progress).await?;
-        let services = startable(&cx.map_view(), project);
+        let services = startable_without(&cx.map_view(), project, &never_ready);
         awaited.until_ready(cx, &services, left, progress).await
     };
     Box::pin(ready).await.map_err(|error| with_hint(after_change(error), &report.text()))?;
@@ -87,7 +98,7 @@ pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(
     let Parameters { request, from } = op.parameters()?;
     let view = cx.map_view();
     if flocker_releases_core::requested(&view, &request.project) == from {
-        let mut report = Plan::new(&view, &request)?.report();
+        let mut report = Plan::new(&view, &request, cx.clock.wall())?.report();
         Box::pin(advance(cx, op, &request, &mut report, &mpsc::channel(1).0)).await
     } else if op.current_step() == RELEASE {
         if request.data {
@@ -108,15 +119,16 @@ async fn advance(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<(), ApiError> {
     let project = &request.project;
-    let point = Plan::new(&cx.map_view(), request)?.point;
+    let plan = Plan::new(&cx.map_view(), request, cx.clock.wall())?;
+    let (services, point) = (plan.services(), plan.point);
     if let Some(point) = &point {
         // After an interruption, someone may have started a service.
         replacement::stop(cx, project, progress).await?;
-        Box::pin(replace_data(cx, op, point, report)).await?;
+        Box::pin(replace_data(cx, op, (point, &services), report)).await?;
     }
     let names = operation::lock_names(cx).await?;
     let view = cx.map_view();
-    let draft = *Plan::new(&view, request)?.draft;
+    let draft = *Plan::new(&view, request, cx.clock.wall())?.draft;
     let names = (draft.wanted.project != draft.present.project).then_some(names);
     report.warnings.extend(match point {
         Some(point) => {
@@ -135,7 +147,7 @@ async fn advance(
 async fn replace_data(
     cx: &Arc<ReleaseContext>,
     op: &Operation,
-    point: &RestorePoint,
+    (point, services): (&RestorePoint, &[ServiceSpec]),
     report: &mut RolledBack,
 ) -> Result<(), ApiError> {
     let project = &report.project;
@@ -143,24 +155,31 @@ async fn replace_data(
         op.step(RESTORE_POINT).await?;
     }
     if op.current_step() == RESTORE_POINT {
-        let volumes = restore_points::volumes_of(&cx.map_view(), project);
-        let kept = restore_point::take(cx, project, &volumes, Cause::Rollback, &op.by()).await?;
+        let kept = replacement::keep_undo_point(cx, op, project).await?;
         report
             .warnings
             .extend(kept.reason().map(|why| format!("restore point {}: {why}", kept.name)));
-        report.kept = Some(kept.name);
+        report.kept =
+            Some(replacement::undo_point(cx, op, (project, kept.name), &mut report.warnings));
         op.step(DATA).await?;
     }
     if op.current_step() == DATA {
-        report.changes.extend(points::set_back(cx, project, point, &mut report.warnings).await?);
+        let mut data = DataPlan::of_point(cx, project, point, services).await?;
+        report.changes.extend(data.carry_out(cx).await?);
+        report.warnings.extend(data.warnings);
+        report.volumes = data.fates;
+        // It takes the place of a restore that was left half done.
+        let view = cx.map_view();
+        let awaiting = point.volumes.iter().filter(|it| restores::awaits_restore(&view, it.id));
+        edits::store(cx, awaiting.map(|it| restores::end_restore(it.id)).collect()).await?;
         op.step(RELEASE).await?;
     }
     Ok(())
 }
 
 impl Plan {
-    /// Refuses a rollback whose images, files or data are gone.
-    async fn check(self, cx: &Arc<SnapshotContext>) -> Result<RolledBack, ApiError> {
+    /// Refuses a rollback whose images, files or data are gone. A real one reports on its data when it replaces that.
+    async fn check(self, cx: &Arc<SnapshotContext>, is_plan: bool) -> Result<RolledBack, ApiError> {
         let mut report = self.report();
         for new in self.draft.wanted.specs() {
             let old = self.draft.present.services.get(&new.name).map(|old| &old.spec);
@@ -190,7 +209,11 @@ impl Plan {
             }
         }
         if let Some(point) = &self.point {
-            report.warnings.extend(points::check(cx, &report.project, point).await?);
+            let data = DataPlan::of_point(cx, &report.project, point, &self.services()).await?;
+            if is_plan {
+                report.warnings.extend(data.warnings);
+                report.volumes = data.fates;
+            }
         }
         Ok(report)
     }

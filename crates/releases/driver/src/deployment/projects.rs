@@ -333,6 +333,7 @@ async fn deploy_with(
     let by = operation::caller(cx);
     let clones = project_clones::current(cx, request, &setting.cloning, &by).await?;
     notes.extend(clones.iter().map(ToString::to_string));
+    warnings.extend(project_clones::missing(&cx.map_view(), request));
     check_pins(cx, &deployment)?;
     warnings.extend(node_checks::remapping(cx, &deployment).await);
     warnings.extend(project::differences::warnings(&deployment.services, &cx.http_ports()));

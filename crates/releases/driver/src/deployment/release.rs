@@ -11,14 +11,20 @@ use flocker_agent::context::error::of_map;
 use flocker_agent::context::operation::Operation;
 use flocker_agent::state::operation_records::Kind;
 use flocker_api::{ApiError, ErrorCode};
-use flocker_base::{Name, VolumeId};
+use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::map::{Annotation, Edit, MapView};
-use flocker_gossip::model::{ServiceProgress, ServiceSpec, UpdateOutcome};
+use flocker_gossip::model::{
+    Condition, SecretName, SecretUse, ServiceProgress, ServiceSpec, UpdateOutcome,
+};
+use flocker_manifest::route::rules::Rules;
+use flocker_plan::model::Decode as _;
 use flocker_records::annotations::BACKUP_POLICY;
+use flocker_records::lifecycle::database;
 use flocker_records::updates;
 use flocker_releases_core::annotations::RELEASE_HELD;
-use flocker_releases_core::definitions::{Definitions, fingerprint};
+use flocker_releases_core::definitions::{Definitions, Service, fingerprint};
 use flocker_releases_core::target::{Target, present};
+use flocker_releases_core::unfinished::{self, Unfinished};
 use flocker_releases_core::{
     Body, Cause, Release, Undo, held, origins, passes, restore_points, summary,
 };
@@ -28,7 +34,7 @@ use crate::context::ReleaseContext;
 use crate::restore_point;
 
 /// A release that follows a failed one within this time of the first attempt is its retry.
-const RETRY_WINDOW: Duration = Duration::from_secs(24 * 3600);
+pub(super) const RETRY_WINDOW: Duration = Duration::from_secs(24 * 3600);
 
 /// A release before its commit.
 pub(super) struct Draft {
@@ -41,6 +47,8 @@ pub(super) struct Draft {
     pub(super) has_new_data: bool,
     /// The services that stay stopped until the caller starts them.
     pub(super) held: BTreeSet<Name>,
+    /// The release that a rollback returns to.
+    pub(super) returns_to: Option<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +75,7 @@ impl Draft {
             redefined: BTreeSet::new(),
             has_new_data: false,
             held: BTreeSet::new(),
+            returns_to: None,
         }
     }
 
@@ -109,12 +118,36 @@ impl Draft {
         Ok(committed)
     }
 
-    /// Whether it only defines services for `flocker run`, with new volumes and secrets for them.
+    /// Whether it only defines services for `flocker run`, with new volumes and with secrets of their own.
     fn changes_only_on_demand(&self) -> bool {
         let Self { present, wanted, .. } = self;
         present.regular_specs().eq(wanted.regular_specs())
             && present.volumes.iter().all(|(name, old)| wanted.volumes.get(name) == Some(old))
-            && present.secrets.iter().all(|(name, old)| wanted.secrets.get(name) == Some(old))
+            && self.changed_secrets_in_use().is_empty()
+    }
+
+    /// The secrets that it changes, and that a regular service or a route reads.
+    fn changed_secrets_in_use(&self) -> BTreeSet<SecretName> {
+        let Self { present, wanted, .. } = self;
+        let mut used = BTreeSet::from_iter(
+            present.routes.values().filter_map(|route| route.spec.certificate.clone()),
+        );
+        for service in present.regular_specs() {
+            used.extend(service.secrets.iter().map(|it| it.secret.clone()));
+            used.extend(Rules::secrets(service.options()));
+        }
+        used.retain(|name| present.secrets.get(name) != wanted.secrets.get(name));
+        used
+    }
+
+    /// Keeps what the project already uses as it is, for `flocker run`. Returns the secrets that differ in the file.
+    pub(super) fn keep_what_is_in_use(&mut self) -> BTreeSet<SecretName> {
+        let differing = self.changed_secrets_in_use();
+        let mut kept = self.present.secrets.clone();
+        kept.retain(|name, _| differing.contains(name));
+        self.wanted.secrets.extend(kept);
+        self.wanted.volumes.extend(self.present.volumes.clone());
+        differing
     }
 
     /// A release would pause the project, fail a `deploy --wait`, and become what a rollback undoes.
@@ -198,25 +231,45 @@ impl Draft {
         self.redefined.iter().filter_map(dismissal).collect()
     }
 
-    /// Whether other code, or code with other secrets, is about to run on the project's data.
-    fn endangers_data(&self) -> bool {
-        let is_new = self.wanted.specs().any(|new| {
-            self.present.services.get(&new.name).is_none_or(|old| !updates::is_same(&old.spec, new))
+    /// The services with volumes that it stops, before any job has run on their data. Members of a database take
+    /// turns, and their data must stay from one instant. A server with a transaction log saves nothing new on exit.
+    fn stops(&self) -> BTreeSet<ServiceId> {
+        let Self { present, wanted, .. } = self;
+        let is_stopped = |old: &&ServiceSpec| {
+            let Some(Service { spec: new, .. }) = wanted.services.get(&old.name) else {
+                return true;
+            };
+            let is_changed = |used: &SecretUse| {
+                present.secrets.get(&used.secret) != wanted.secrets.get(&used.secret)
+            };
+            (!updates::is_same(old, new) || old.secrets.iter().any(is_changed))
+                && new.options().depends_on.iter().all(|on| on.condition != Condition::Completed)
+        };
+        let servers = present.specs().filter(|old| {
+            let is_member = old.member.is_some() || old.options().ensemble().is_some();
+            let is_durable = old.engine.container().is_some_and(database::has_server_image);
+            old.volume.is_some() && !old.stopped && !old.options().job && !is_member && !is_durable
         });
-        !self.has_new_data && (is_new || self.present.secrets != self.wanted.secrets)
+        servers.filter(is_stopped).map(|old| old.id).collect()
     }
 
+    /// The restore point from before this release.
     async fn take_point(
         &self,
         cx: &Arc<ReleaseContext>,
         op: &Operation,
         warnings: &mut Vec<String>,
     ) -> Option<String> {
-        let project = &self.wanted.project.name;
-        let volumes = restore_points::volumes_of(&cx.map_view(), project);
-        let has_run = flocker_releases_core::running(&cx.map_view(), project).is_some();
-        // A takeover keeps the original data, and its application is down meanwhile.
-        if !self.endangers_data() || volumes.is_empty() || !has_run || op.kind() == Kind::TakeOver {
+        let (view, project) = (cx.map_view(), &self.wanted.project.name);
+        if let Some(mark) = unfinished::read(&view, project) {
+            return Some(mark.undo);
+        }
+        let volumes = restore_points::volumes_of(&view, project);
+        let has_run = flocker_releases_core::running(&view, project).is_some();
+        // A `down` changes no data. A takeover keeps the original data, and its application is down meanwhile.
+        let is_needless =
+            self.has_new_data || self.cause == Cause::Down || op.kind() == Kind::TakeOver;
+        if is_needless || volumes.is_empty() || !has_run {
             return None;
         }
         let cause = restore_points::Cause::Release;
@@ -248,13 +301,24 @@ impl Draft {
         let mut release = Release::next(&view, project, cx.me, self.cause, op.by(), now);
         release.undo = Undo {
             release: flocker_releases_core::running(&view, project),
-            point,
+            ran: release.before.clone(),
+            point: point.clone(),
             first_attempt: now,
         };
+        release.stops = if point.is_some() { self.stops() } else { BTreeSet::new() };
+        release.point = point;
+        release.resumed = (self.has_new_data && op.is_resumed()).then(|| op.command());
         let mut annotations = Vec::new();
+        // Until a service starts, the data stays as it is.
+        let is_unfinished =
+            !self.has_new_data && (self.cause == Cause::Down || !self.held.is_empty());
+        if let Some(mark) = unfinished::read(&view, project).filter(|_| is_unfinished) {
+            let mark = Unfinished { release: Some(release.id), ..mark };
+            annotations.push(unfinished::store(project, mark));
+        }
         if let Some(parent) = Target::read(&view, project) {
             release.has_failed_parent = !parent.failed(&view).is_empty();
-            self.inherit_undo(&mut release, &parent.release);
+            self.inherit_undo(&view, &mut release, &parent.release);
             annotations.extend(self.backup_policies(&view, &parent.body.definitions));
         }
         if self.held != held(&view, project) {
@@ -264,7 +328,7 @@ impl Draft {
         cx.map.edit_annotated(&self.dismissals(&view), &annotations).map_err(|error| of_map(&error))
     }
 
-    fn inherit_undo(&self, release: &mut Release, parent: &Release) {
+    fn inherit_undo(&self, view: &MapView, release: &mut Release, parent: &Release) {
         let has_failed =
             release.has_failed_parent || (parent.cause == Cause::Down && parent.has_failed_parent);
         let is_retry = has_failed
@@ -273,9 +337,15 @@ impl Draft {
             && release.created.saturating_since(parent.undo.first_attempt) < RETRY_WINDOW;
         if is_retry && (parent.undo.point.is_some() || release.undo.point.is_none()) {
             release.undo = parent.undo.clone();
-        } else if !self.has_new_data && (self.cause == Cause::Rollback || !self.endangers_data()) {
+        } else if let Some(number) = self.returns_to.filter(|_| !self.has_new_data) {
             // Whoever has taken only the code back may find that the data must follow.
-            release.undo.point.clone_from(&parent.undo.point);
+            let project = &self.wanted.project.name;
+            let is_of_code = |name: &&String| {
+                restore_points::find(view, project, name)
+                    .is_some_and(|it| it.release == Some(number))
+            };
+            release.undo.point =
+                parent.undo.point.iter().chain(&parent.point).find(is_of_code).cloned();
         }
     }
 
@@ -315,7 +385,7 @@ pub(crate) fn record_present(cx: &Context, project: &Name) -> Result<(), ApiErro
 }
 
 /// An error after the first change must not look like a refusal.
-pub(super) fn after_change(error: ApiError) -> ApiError {
+pub(crate) fn after_change(error: ApiError) -> ApiError {
     match error.code {
         ErrorCode::TimedOut | ErrorCode::Fenced => error,
         _ => ApiError { code: ErrorCode::Internal, ..error },

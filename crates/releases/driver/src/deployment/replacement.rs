@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::error::of_map;
 use flocker_agent::context::operation::Operation;
-use flocker_agent::state::operation_records::Subject;
+use flocker_agent::context::{Context, edits};
+use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode, Progress};
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
@@ -17,14 +17,16 @@ use flocker_manifest::route::rules::is_extended;
 use flocker_plan::deploy::project::history::History;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Secret, Service};
+use flocker_releases_core::restore_points::{self, RestorePoint};
+use flocker_releases_core::unfinished::{self, Unfinished};
 use flocker_releases_core::{Cause, held, origins};
 use flocker_routes::route_rules;
 use tokio::sync::mpsc;
 
 use super::converge;
-use super::release::{Draft, after_change, record_present};
+use super::release::{Draft, RETRY_WINDOW, after_change, record_present};
 use crate::context::ReleaseContext;
-use crate::{lifecycle, services};
+use crate::{lifecycle, restore_point, services};
 
 /// A project from a backup, with this cluster's ids.
 pub struct Restored {
@@ -87,6 +89,7 @@ pub async fn stop(
     converge::before_release(cx, project).await;
     check_names(&cx.map_view(), project)?;
     record_present(cx, project)?;
+    drop_outdated_mark(cx, project).await?;
     let view = cx.map_view();
     let found = Definitions::read(&view, project);
     let mut running = held(&view, project);
@@ -107,10 +110,78 @@ async fn hold(cx: &Context, project: &Name, services: &BTreeSet<Name>) -> Result
     Ok(())
 }
 
+/// Keeps the data of a stopped project as a restore point, and marks the project as unfinished. After an earlier
+/// attempt, it returns that one's point.
+pub async fn keep_undo_point(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    project: &Name,
+) -> Result<RestorePoint, ApiError> {
+    let view = cx.map_view();
+    let earlier = unfinished::read(&view, project);
+    let own = (op.kind() == Kind::Rollback).then(|| op.command());
+    let rollback = own.or_else(|| earlier.as_ref()?.rollback.clone());
+    let point = match earlier.and_then(|mark| restore_points::find(&view, project, &mark.undo)) {
+        Some(point) => point,
+        None => {
+            // Its point may have been removed.
+            finish(cx, project).await?;
+            let volumes = restore_points::volumes_of(&view, project);
+            let cause = restore_points::Cause::Rollback;
+            restore_point::take(cx, project, &volumes, cause, &op.by()).await?
+        }
+    };
+    let mark = Unfinished {
+        undo: point.name.clone(),
+        rollback,
+        release: flocker_releases_core::requested(&cx.map_view(), project),
+    };
+    edits::store(cx, vec![unfinished::store(project, mark)]).await?;
+    catch_up(cx).await;
+    Ok(point)
+}
+
+/// The point that undoes an operation, before it commits. If it repeats one that an agent has finished unseen, that
+/// is the point from before the first, and a warning names the `latest`.
+pub fn undo_point(
+    cx: &Context,
+    op: &Operation,
+    (project, latest): (&Name, String),
+    warnings: &mut Vec<String>,
+) -> String {
+    let current = flocker_releases_core::current(&cx.map_view(), project);
+    let repeated = current.filter(|release| {
+        release.resumed == Some(op.command())
+            && cx.clock.wall().saturating_since(release.created) < RETRY_WINDOW
+    });
+    let Some(first) = repeated.and_then(|release| release.point) else { return latest };
+    warnings.push(format!(
+        "an agent had finished the first attempt; what was written since is in restore point {latest}"
+    ));
+    first
+}
+
+/// Removes the mark of [`keep_undo_point`].
+async fn finish(cx: &Context, project: &Name) -> Result<(), ApiError> {
+    match unfinished::end(&cx.map_view(), project) {
+        Some(change) => edits::store(cx, vec![change]).await,
+        None => Ok(()),
+    }
+}
+
+/// Removes the mark if a service has been started since, so that no later stop brings it back.
+pub(crate) async fn drop_outdated_mark(cx: &Context, project: &Name) -> Result<(), ApiError> {
+    if unfinished::read(&cx.map_view(), project).is_some() {
+        return Ok(());
+    }
+    finish(cx, project).await
+}
+
 /// Forgets that [`stop`] has stopped this service, so that a later stop counts as an operator's.
 pub(crate) async fn unhold(cx: &Context, service: &Name) -> Result<(), ApiError> {
     let view = cx.map_view();
     let Subject::Project(project) = Subject::of_service(&view, service) else { return Ok(()) };
+    drop_outdated_mark(cx, &project).await?;
     let mut others = held(&view, &project);
     others.remove(service);
     hold(cx, &project, &others).await
@@ -132,6 +203,7 @@ pub async fn give_up(cx: &Arc<Context>, project: &Name) -> Result<(), ApiError> 
         }
     }
     outcome?;
+    finish(cx, project).await?;
     hold(cx, project, &BTreeSet::new()).await
 }
 
@@ -166,6 +238,8 @@ pub(super) async fn commit(
             draft.held.insert(spec.name.clone());
         }
     }
+    let project = draft.wanted.project.name.clone();
     let committed = Box::pin(draft.commit(cx, op)).await.map_err(after_change)?;
+    finish(cx, &project).await.map_err(after_change)?;
     Ok(committed.into_warnings())
 }

@@ -1,5 +1,6 @@
 //! Waits until the releases of some projects run, and fails if another release replaces one of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -161,11 +162,25 @@ impl Awaited {
 
 /// The services that do not wait for a stopped one.
 pub(super) fn startable(view: &MapView, project: &Name) -> Vec<ServiceSpec> {
-    let mut services: Vec<_> = Definitions::read(view, project).specs().cloned().collect();
+    startable_without(view, project, &BTreeSet::new())
+}
+
+/// The same without some services, and without those that wait for them.
+pub(super) fn startable_without(
+    view: &MapView,
+    project: &Name,
+    left_out: &BTreeSet<Name>,
+) -> Vec<ServiceSpec> {
+    awaitable(Definitions::read(view, project).specs().cloned().collect(), left_out)
+}
+
+/// The services that are not `left_out`, and wait neither for such a one nor for a stopped one.
+pub fn awaitable(mut services: Vec<ServiceSpec>, left_out: &BTreeSet<Name>) -> Vec<ServiceSpec> {
     order_by_dependencies(&mut services);
     let mut blocked = Vec::new();
     services.retain(|service| {
-        let waits = service.options().depends_on.iter().any(|own| blocked.contains(&own.service));
+        let waits = left_out.contains(&service.name)
+            || service.options().depends_on.iter().any(|own| blocked.contains(&own.service));
         blocked.extend((waits || service.stopped).then(|| unit(service).clone()));
         !waits
     });

@@ -1,37 +1,30 @@
-//! Creates, lists and removes a project's restore points, and sets its volumes back to one.
+//! Creates, lists and removes a project's restore points.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use flocker_agent::catalog::{browse, inventory, selector};
+use flocker_agent::catalog::inventory;
+use flocker_agent::context::Context;
 use flocker_agent::context::operation::{self, Operation};
-use flocker_agent::context::{Context, lookup};
-use flocker_agent::service::gate;
 use flocker_agent::state::operation_records::{Kind, Subject};
-use flocker_api::{ApiError, ErrorCode, VolumeChanged};
+use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::map::MapView;
-use flocker_gossip::model::{ProjectSpec, ServiceSpec, VolumeSpec};
+use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::restore_points::{PointEntry, PointRequest};
-use flocker_records::{ensembles, groups};
+use flocker_records::ensembles;
 use flocker_releases_core::restore_points::{self, Cause, RestorePoint};
 use flocker_replicate::Guid;
-use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::naming;
-use flocker_snapshots::volumes::rollback_members;
 use futures_util::future::join_all;
-use tokio::sync::mpsc;
 
-pub mod replication;
-
+use super::set_back::present;
 use crate::context::ReleaseContext;
 use crate::deployment::release;
 use crate::restore_point;
 
 /// The most named points of one project.
 const MAX_NAMED: usize = 100;
-const REPLICATE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub async fn run(cx: &Arc<ReleaseContext>, request: PointRequest) -> Result<PointEntry, ApiError> {
     let (PointRequest::Create { project, .. } | PointRequest::Remove { project, .. }) = &request;
@@ -152,15 +145,9 @@ async fn held_snapshots(cx: &Arc<Context>, volume: VolumeId) -> BTreeSet<Guid> {
     catalog.line.iter().map(|known| known.info.guid).chain(tips).collect()
 }
 
-fn present(view: &MapView, volume: VolumeId) -> Option<&VolumeSpec> {
-    view.volume(&volume).map(|listed| &listed.spec).filter(|spec| spec.policy.trash.is_none())
-}
-
 fn entry(point: &RestorePoint, is_held: impl Fn(VolumeId, Guid) -> bool) -> PointEntry {
-    let missing = point
-        .volumes
-        .iter()
-        .filter(|volume| !volume.snapshot.is_some_and(|id| is_held(volume.id, id)));
+    let missing =
+        point.volumes.iter().filter(|volume| !volume.snapshots().any(|id| is_held(volume.id, id)));
     PointEntry {
         name: point.name.clone(),
         taken_unix_ms: point.taken.as_millis(),
@@ -173,138 +160,6 @@ fn entry(point: &RestorePoint, is_held: impl Fn(VolumeId, Guid) -> bool) -> Poin
         volumes: point.volumes.iter().map(|volume| volume.name.clone()).collect(),
         missing: missing.map(|volume| volume.name.clone()).collect(),
     }
-}
-
-/// A volume to set back.
-struct Target {
-    id: VolumeId,
-    name: Name,
-    /// Of a group, the members that are no other project's.
-    members: Vec<Name>,
-    snapshot: String,
-}
-
-impl Target {
-    async fn roll_back(
-        &self,
-        cx: &Arc<SnapshotContext>,
-        dry_run: bool,
-    ) -> Result<VolumeChanged, ApiError> {
-        let (progress, _) = mpsc::channel(1);
-        let members = self.members.clone();
-        Box::pin(rollback_members(cx, &self.name, members, &self.snapshot, dry_run, &progress))
-            .await
-    }
-
-    async fn check(&self, cx: &Arc<SnapshotContext>, point: &RestorePoint) -> Result<(), ApiError> {
-        let master = lookup::master(cx, self.id)?;
-        let found = browse::find(cx, &self.name, &self.snapshot).await;
-        let holders = found.map_err(|_missing| lost(point, &self.name))?.snapshot.nodes;
-        self.roll_back(cx, true).await.map_err(|error| {
-            match cx.service_of(self.id).zip(holders.first()) {
-                Some((service, holder)) if !holders.contains(&master) => error.hint(format!(
-                    "first move {} to {}, which has it",
-                    service.name,
-                    cx.name_of(*holder)
-                )),
-                _ => error,
-            }
-        })?;
-        gate::ask_ahead(cx, self.id, false).await
-    }
-}
-
-fn lost(point: &RestorePoint, volume: &Name) -> ApiError {
-    ApiError::not_found(format!(
-        "no live node has volume {volume} as of restore point {}",
-        point.name
-    ))
-    .hint("choose another one: flocker history")
-}
-
-/// The point's volumes, but for those that the project only uses, or that have become another's.
-fn targets(view: &MapView, project: &Name, point: &RestorePoint) -> Result<Vec<Target>, ApiError> {
-    let own = restore_points::volumes_of(view, project);
-    let mut targets = Vec::new();
-    for volume in &point.volumes {
-        let spec = present(view, volume.id).ok_or_else(|| {
-            let name = &volume.name;
-            ApiError::not_found(format!(
-                "volume {name} of restore point {} was removed",
-                point.name
-            ))
-            .hint(format!("if it is still in the trash: flocker volume undelete {name}"))
-        })?;
-        let is_user =
-            |record: &ProjectSpec| !restore_points::keys_in(view, record, &spec.name).is_empty();
-        if !own.contains(&volume.id) && view.projects().any(|listed| is_user(&listed.spec)) {
-            continue;
-        }
-        let others = view.projects().filter(|listed| listed.spec.name != *project);
-        let foreign: Vec<_> = others
-            .flat_map(|listed| restore_points::keys_in(view, &listed.spec, &spec.name))
-            .collect();
-        let members = groups::members(view, volume.id).into_keys();
-        targets.push(Target {
-            id: volume.id,
-            name: spec.name.clone(),
-            members: members.filter(|key| !foreign.contains(&(*key, false))).cloned().collect(),
-            snapshot: selector::id(&volume.snapshot.ok_or_else(|| lost(point, &spec.name))?),
-        });
-    }
-    Ok(targets)
-}
-
-/// Fails unless every volume can be set back now. Returns warnings, and changes nothing.
-pub(crate) async fn check(
-    cx: &Arc<SnapshotContext>,
-    project: &Name,
-    point: &RestorePoint,
-) -> Result<Vec<String>, ApiError> {
-    let view = cx.map_view();
-    let targets = targets(&view, project, point)?;
-    for checked in join_all(targets.iter().map(|target| target.check(cx, point))).await {
-        checked?;
-    }
-    let name = &point.name;
-    let mut warnings = Vec::from_iter(
-        point.reason().map(|why| format!("restore point {name} is not from one instant: {why}")),
-    );
-    for id in restore_points::volumes_of(&view, project) {
-        if let Some(volume) = present(&view, id).filter(|_| point.volume(id).is_none()) {
-            warnings.push(format!(
-                "volume {} is not in restore point {name}, and keeps its data",
-                volume.name
-            ));
-        }
-    }
-    Ok(warnings)
-}
-
-/// Sets the volumes of a stopped project back, and returns a sentence for each. What they held is kept in branches.
-/// It can be repeated after a failure.
-pub async fn set_back(
-    cx: &Arc<SnapshotContext>,
-    project: &Name,
-    point: &RestorePoint,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<String>, ApiError> {
-    check(cx, project, point).await?;
-    let mut done = Vec::new();
-    let mut masters = Vec::new();
-    let targets = targets(&cx.map_view(), project, point)?;
-    for target in targets {
-        masters.push((target.id, lookup::master(cx, target.id)?));
-        let changed = target.roll_back(cx, false).await?;
-        done.push(changed.text);
-        warnings.extend(changed.warnings);
-    }
-    let confirm =
-        |(volume, master)| Box::pin(replication::confirm(cx, volume, master, REPLICATE_TIMEOUT));
-    for confirmed in join_all(masters.into_iter().map(confirm)).await {
-        warnings.extend(confirmed?);
-    }
-    Ok(done)
 }
 
 /// The members of databases that must start after their siblings.

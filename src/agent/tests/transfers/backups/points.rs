@@ -86,6 +86,28 @@ async fn the_next_master_uploads_the_same_point_or_says_that_it_could_not() {
 }
 
 #[tokio::test]
+async fn members_that_were_added_since_a_backup_keep_their_data() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    back_up(&cluster, project()).await;
+    let later = SHOP
+        .replace("'logs:/logs'", "'logs:/logs', 'index:/index'")
+        .replace("'uploads:/uploads'", "'uploads:/uploads', 'photos:/photos'")
+        .replace("uploads: }", "uploads: , index: , photos: }");
+    cluster.up(&later).await;
+    cluster.settle().await;
+    fill(&cluster, "later");
+    let added = [("db", "/index"), ("web", "/photos")];
+    added.iter().for_each(|(service, target)| cluster.touch(service, target, "new"));
+    let done = restore(&cluster, &replace()).await.unwrap();
+    assert_eq!(contents(&cluster, "").await, ["one"; 3]);
+    cluster.up(&later).await;
+    assert_eq!(contents(&cluster, "").await, ["one"; 3]);
+    assert_eq!(added.map(|(service, target)| cluster.files(service, target)), [["new"]; 2]);
+    let undo = serde_json::to_value(done).unwrap()["undo"][0].take();
+    assert!(undo.as_str().unwrap().starts_with("flocker rollback --all -p test --point"), "{undo}");
+}
+
+#[tokio::test]
 async fn the_code_goes_back_with_the_data_of_a_project() {
     Box::pin(restore_after_a_migration(project())).await;
 }
@@ -114,7 +136,7 @@ async fn a_project_that_was_removed_and_deployed_again_finds_its_data() {
     let cluster = unscheduled(&["test"; 2], SHOP).await;
     back_up(&cluster, volume("uploads")).await;
     assert_eq!(restore(&cluster, &replace()).await.unwrap_err().code, ErrorCode::NotFound);
-    let first = back_up(&cluster, project()).await.pop().unwrap().origin.point;
+    let first = back_up(&cluster, project()).await.into_iter().find_map(|it| it.origin.point);
     fill(&cluster, "two");
     back_up(&cluster, project()).await;
     remove_project(&cluster).await;

@@ -1,45 +1,74 @@
 //! Chooses the target of a project's rollback, and fits its definitions to the cluster as it is now. Pure.
 
+use std::collections::BTreeSet;
+
 use flocker_api::{ApiError, ErrorCode};
-use flocker_base::Name;
+use flocker_base::{Name, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
-use flocker_plan::deploy::project::check_unlinked;
+use flocker_plan::deploy::project::{check_unlinked, unit};
 use flocker_plan::model::Decode as _;
 use flocker_protocol::releases::{Rollback, RolledBack};
 use flocker_records::{groups, isolation};
-use flocker_releases_core::Cause;
 use flocker_releases_core::definitions::{Definitions, Service, owns};
+use flocker_releases_core::ran::Ran;
 use flocker_releases_core::restore_points::{self, RestorePoint};
 use flocker_releases_core::summary::summary;
 use flocker_releases_core::target::{Target, living_id};
+use flocker_releases_core::{Cause, Release};
 
-use super::super::release::Draft;
+use super::super::release::{Draft, RETRY_WINDOW};
 use super::super::replacement::was_running;
 
 pub(super) struct Plan {
-    number: u32,
+    ran: Ran,
     /// The data to return to.
     pub(super) point: Option<RestorePoint>,
     pub(super) draft: Box<Draft>,
     warnings: Vec<String>,
 }
 
+/// What a request returns to.
+struct Choice {
+    number: u32,
+    /// `None` stands for the release as it was recorded.
+    ran: Option<Ran>,
+    point: Option<RestorePoint>,
+}
+
 impl Plan {
-    pub(super) fn new(view: &MapView, request: &Rollback) -> Result<Self, ApiError> {
+    pub(super) fn new(view: &MapView, request: &Rollback, now: WallTime) -> Result<Self, ApiError> {
         let project = &request.project;
-        let (number, point) = choose(view, request)?;
-        let all = flocker_releases_core::whole(view, project);
-        let found: Vec<_> = all.iter().filter(|release| release.id.number == number).collect();
-        let release =
-            found.iter().min_by_key(|release| flocker_releases_core::has_lost(&all, release.id));
-        let body = release.and_then(|release| release.body(view, project));
-        let body = body.ok_or_else(|| missing(project, &format!("release {number}")))?;
-        let mut warnings = Vec::from_iter((found.len() > 1).then(|| {
-            format!("both sides of a partition made a release {number}; this is the one that won")
-        }));
+        let Choice { number, ran, point } = choose(view, request, now)?;
+        let mut warnings = Vec::new();
+        if ran.is_none() {
+            let all = flocker_releases_core::whole(view, project);
+            if all.iter().filter(|release| release.id.number == number).count() > 1 {
+                warnings.push(format!(
+                    "both sides of a partition made a release {number}; this is the one that won"
+                ));
+            }
+            warnings.extend(point.as_ref().map(|RestorePoint { name, .. }| {
+                format!(
+                    "restore point {name} does not say what ran, so this assumes release {number}"
+                )
+            }));
+        }
+        let expired = |number: u32| missing(project, &format!("release {number}"));
+        let ran =
+            ran.or_else(|| Ran::of_number(view, project, number)).ok_or_else(|| expired(number))?;
         let mut draft = Box::new(Draft::new(view, project, Cause::Rollback));
-        draft.wanted = body.definitions;
+        draft.wanted = ran.definitions(view, project).map_err(expired)?;
+        if request.data {
+            warnings.extend(leave_out_services_without_data(view, &mut draft));
+        }
+        warnings.extend(ran.unknown.iter().map(|name| {
+            format!("no release has what service {name} ran then, so this assumes release {number}")
+        }));
+        warnings.extend(ran.never_ready.iter().map(|name| {
+            format!("service {name} had not yet been ready then, and is not waited for")
+        }));
+        draft.returns_to = Some(number);
         draft.redefined = draft.wanted.services.keys().cloned().collect();
         let Draft { wanted, present, .. } = &mut *draft;
         warnings.extend(keep_settings(view, wanted, present));
@@ -51,18 +80,30 @@ impl Plan {
         let others = view.services().map(|listed| &listed.spec);
         check_unlinked(&removed, others.filter(|other| !present.has(other.id)))?;
         draft.body(view).encode()?;
-        Ok(Self { number, point: point.filter(|_| request.data), draft, warnings })
+        Ok(Self { ran, point: point.filter(|_| request.data), draft, warnings })
+    }
+
+    pub(super) fn services(&self) -> Vec<ServiceSpec> {
+        self.draft.wanted.specs().cloned().collect()
+    }
+
+    /// The services whose readiness says nothing about the rollback.
+    pub(super) const fn never_ready(&self) -> &BTreeSet<Name> {
+        &self.ran.never_ready
     }
 
     pub(super) fn report(&self) -> RolledBack {
+        let names = self.draft.wanted.services.keys();
         RolledBack {
             project: self.draft.wanted.project.name.clone(),
-            release: self.number,
+            release: self.ran.release.number,
             point: self.point.as_ref().map(|point| point.name.clone()),
             taken: self.point.as_ref().map(|point| point.taken),
             kept: None,
             changes: summary(&self.draft.present, &self.draft.wanted),
             warnings: self.warnings.clone(),
+            services: names.map(|name| (name.clone(), self.ran.release_of(name))).collect(),
+            volumes: Vec::new(),
         }
     }
 }
@@ -72,7 +113,7 @@ fn missing(project: &Name, what: &str) -> ApiError {
         .hint(format!("choose a target for --to or --point: flocker history -p {project}"))
 }
 
-fn choose(view: &MapView, request: &Rollback) -> Result<(u32, Option<RestorePoint>), ApiError> {
+fn choose(view: &MapView, request: &Rollback, now: WallTime) -> Result<Choice, ApiError> {
     let project = &request.project;
     let current = Target::read(view, project).ok_or_else(|| missing(project, "earlier release"))?;
     let undo = &current.release.undo;
@@ -86,10 +127,13 @@ fn choose(view: &MapView, request: &Rollback) -> Result<(u32, Option<RestorePoin
             let found = points.find(|point| point.release == Some(number));
             found.ok_or_else(|| missing(project, &format!("restore point of release {number}")))?
         }
+        (None, None, true) if is_ambiguous(&current.release, now) => {
+            return Err(ambiguous(view, project, &current.release));
+        }
         (None, None, true) => {
             default.ok_or_else(|| missing(project, "restore point from before its last release"))?
         }
-        (None, Some(number), false) => return Ok((number, None)),
+        (None, Some(number), false) => return Ok(Choice { number, ran: None, point: None }),
         (None, None, false) => {
             let is_modified =
                 flocker_releases_core::is_applied(view, project) && current.is_modified(view);
@@ -99,11 +143,61 @@ fn choose(view: &MapView, request: &Rollback) -> Result<(u32, Option<RestorePoin
                     "default target, as it was changed without a release",
                 ));
             }
-            return Ok((undo.release.ok_or_else(|| missing(project, "earlier release"))?, None));
+            let number = undo.release.ok_or_else(|| missing(project, "earlier release"))?;
+            return Ok(Choice { number, ran: undo.ran.clone(), point: None });
         }
     };
     // A point without a release is older than the first, which records what ran until then.
-    Ok((point.release.unwrap_or(1), Some(point)))
+    Ok(Choice { number: point.release.unwrap_or(1), ran: point.ran.clone(), point: Some(point) })
+}
+
+/// After a rollback or restore, a rollback with data may be meant to repeat it or to undo it. But soon after a
+/// rollback of the code alone, it lets the data follow.
+fn is_ambiguous(release: &Release, now: WallTime) -> bool {
+    let data_may_follow = release.undo.point.is_some()
+        && release.undo.point != release.point
+        && now.saturating_since(release.created) < RETRY_WINDOW;
+    matches!(release.cause, Cause::Rollback | Cause::Restore) && !data_may_follow
+}
+
+fn ambiguous(view: &MapView, project: &Name, release: &Release) -> ApiError {
+    let all = flocker_releases_core::whole(view, project);
+    let parent = all.iter().find(|other| Some(other.id) == release.parent);
+    let earlier = parent.and_then(|parent| Some((parent.id.number, parent.undo.point.as_ref()?)));
+    let last = release.point.as_ref().map(|name| (release.id.number, name));
+    let points = last.into_iter().chain(earlier);
+    let points = points.map(|(number, name)| format!("{name} is from before release {number}; "));
+    ApiError::not_found(format!(
+        "project {project} has no default restore point, as its last release went back itself"
+    ))
+    .hint(format!(
+        "{}choose one for --point: flocker history -p {project}",
+        String::from_iter(points)
+    ))
+}
+
+/// A removed service whose volume is gone for good does not keep the others from returning, unless one of them
+/// depends on it. Returns warnings.
+fn leave_out_services_without_data(view: &MapView, draft: &mut Draft) -> Vec<String> {
+    let Draft { wanted, present, .. } = draft;
+    let is_purged =
+        |spec: &ServiceSpec| spec.volume_id().is_some_and(|id| view.volume(&id).is_none());
+    let (lost, others): (Vec<_>, Vec<_>) = wanted
+        .specs()
+        .cloned()
+        .partition(|spec| is_purged(spec) && !present.services.contains_key(&spec.name));
+    let mut dependencies = others.iter().flat_map(|other| &other.options().depends_on);
+    let is_needed = dependencies.any(|on| lost.iter().any(|spec| on.service == *unit(spec)));
+    if is_needed || others.iter().all(|other| other.volume.is_none()) {
+        return Vec::new();
+    }
+    let mut warnings = Vec::new();
+    for ServiceSpec { name, .. } in lost {
+        wanted.services.remove(&name);
+        wanted.routes.retain(|_, route| route.service != name);
+        warnings.push(format!("service {name} does not return, because its volume was removed"));
+    }
+    warnings
 }
 
 /// Keeps the volumes with their settings, and the routes and secrets that an operator has set. Returns warnings.
@@ -155,7 +249,14 @@ fn fit_services(
         let released = spec.clone();
         *spec = groups::restorable(view, spec, old.unwrap_or(spec))
             .filter(|spec| has_new_data || has_members(view, spec))
-            .ok_or_else(|| format!("service {name} mounts a volume that was removed"))?;
+            .ok_or_else(|| match released.volume_id().and_then(|id| view.volume(&id)) {
+                Some(volume) if volume.policy.trash.is_some() => format!(
+                    "service {name} mounts a volume that was removed, and is in the trash \
+                     (flocker volume undelete {})",
+                    volume.name
+                ),
+                _ => format!("service {name} mounts a volume that was removed"),
+            })?;
         flocker_plan::model::inherit_route_rules(spec, &released);
         if let Some(used) = spec.secrets.iter().find(|used| view.secret(&used.secret).is_none()) {
             return Err(format!(
