@@ -72,6 +72,7 @@ step_faults() {
 step_recovery() {
   FLOCKER_TEST_LIMIT="${FLOCKER_TEST_LIMIT:-0}" docker_tests "$docker & test(/::backups_outlast_faults/)" --run-ignored only
   scripts/checks/restore-points
+  scripts/checks/ways-back
   scripts/checks/log-directory
 }
 
