@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{
-    Condition, ContainerOptions, EngineKind, ProjectSpec, RouteSpec, ServiceSpec, VolumeSpec,
+    Condition, ContainerOptions, EngineKind, RouteSpec, ServiceSpec, VolumeSpec,
 };
 use flocker_manifest::{Deployment, ServiceDraft, route};
 use flocker_plan::deploy::placing::Placer;
-use flocker_plan::deploy::project::{set_of, unit};
+use flocker_plan::deploy::project::unit;
 use flocker_plan::deploy::{Existing, linking};
 use flocker_plan::model::Decode as _;
 use flocker_protocol::backup::{Action, Backup, Policy, Restored, RestoredItem};
 use flocker_records::groups;
-use flocker_releases_core::fates::{Fate, Saved, fate};
 use flocker_releases_core::restore_points::late_members;
 use flocker_routes_core::sites::Sites;
 
+mod later_members;
 pub(crate) mod selection;
 
 use crate::saved::{Definitions, SavedService, SavedVolume, is_job, volume_owner};
@@ -262,47 +262,6 @@ impl Input<'_> {
             .items
             .push(RestoredItem { backup, ..RestoredItem::new("volume", name, action) });
         Ok(())
-    }
-
-    /// Decides on the members of a replaced group that its backup lacks.
-    fn later_members(
-        &self,
-        planned: &mut PlannedVolume,
-        (project, name): (&Name, &Name),
-        backup: &Backup,
-    ) {
-        let Some(now) = self.current.project_specs().find(|own| own.name == *project) else {
-            return;
-        };
-        let then = self.selected.saved.project_specs().find(|own| own.name == *project);
-        let set = set_of(name);
-        let is_here = |volume: &Name| volume == name || Some(volume) == set.as_ref();
-        let members = || {
-            let all = now.volume_details.iter();
-            all.filter(|(key, own)| own.is_member && now.volumes.get(*key).is_some_and(is_here))
-        };
-        let root = members().find(|(_, own)| own.was_root && !backup.is_group).map(|it| it.0);
-        let has_layout = |then: &&ProjectSpec| {
-            backup.is_group || root.and_then(|key| then.volumes.get(key)).is_some_and(is_here)
-        };
-        for (key, _) in members() {
-            let is_saved = backup.members.contains(key) || Some(key) == root;
-            let source = if is_saved { Saved::Available } else { Saved::Nothing };
-            if fate(source, true, false) != Some(Fate::Kept) {
-                continue;
-            }
-            // The restored project must have a place for it.
-            if then.filter(has_layout).is_some_and(|then| then.volumes.get(key).is_none_or(is_here))
-            {
-                planned.kept.push(key.clone());
-                planned.root = root.cloned();
-            } else if backup.is_group
-                || root.is_some()
-                || then.is_none_or(|it| !it.volumes.contains_key(key))
-            {
-                planned.emptied.push(key.clone());
-            }
-        }
     }
 
     fn report_absence(&self, plan: &mut Plan, volume: &SavedVolume, action: Action) {

@@ -171,7 +171,9 @@ impl DataPlan {
         } else {
             members_in(cx, &browse::find(cx, &name, "newest").await?, later).await?
         };
-        let (mut plan, mut members, mut is_whole) = (Self::default(), Vec::new(), true);
+        let mut plan = Self::default();
+        let mut members = Vec::new();
+        let mut is_whole = true;
         for member in &all {
             let goes_back = saved.contains(member) && is_chosen(member);
             let source = if goes_back { Saved::Available } else { Saved::Nothing };
