@@ -1,6 +1,9 @@
 //! Files that come back out of snapshots, and what must not happen to those that are there.
 
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+
+use rustix::fs::{FileType, Mode, mknodat};
 
 use super::*;
 use crate::dir::tests::kinds::{attributes, list_for_a_user, set};
