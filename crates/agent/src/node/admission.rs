@@ -3,8 +3,9 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use flocker_base::{Clock, Name, StoreId, TokenId};
+use flocker_base::{BootTime, Clock, Name, StoreId, TokenId};
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::control::Admission;
 use flocker_gossip::identity::NodeIdentity;
@@ -19,6 +20,9 @@ use super::address::Advertised;
 use super::removed::Refused;
 use super::setup::Setup;
 
+/// A new node gets the map in parts, and may lack some for this long.
+const FIRST_SYNC: Duration = Duration::from_secs(30);
+
 /// The map and the address book as admission and joining see them.
 pub(crate) struct MeshRecords {
     me: StoreId,
@@ -27,6 +31,7 @@ pub(crate) struct MeshRecords {
     advertised: Advertised,
     /// The members that it was told of, if it has just joined. The first has admitted it.
     introduced: Vec<StoreId>,
+    started: BootTime,
     map: Map,
     book: AddressBookStore,
     redemptions: Redemptions,
@@ -48,6 +53,7 @@ impl MeshRecords {
             outside: node.authority().is_outside(),
             advertised: setup.advertised,
             introduced,
+            started: setup.clock.boot(),
             map: map.clone(),
             book: book.clone(),
             redemptions: Redemptions::new(db.database()),
@@ -78,7 +84,8 @@ impl Admission for MeshRecords {
     /// A node that knows nobody yet believes those that it was told of when it joined.
     fn is_stranger(&self, store: StoreId) -> bool {
         let view = self.map.view();
-        if awaits_map(&self.introduced, store, |node| view.node(&node).is_some()) {
+        let age = self.clock.boot().saturating_since(self.started);
+        if awaits_map(&self.introduced, age, store, |node| view.node(&node).is_some()) {
             return true;
         }
         if !self.outside {
@@ -91,8 +98,13 @@ impl Admission for MeshRecords {
 }
 
 /// Until a new node has the map, it cannot tell whether a peer that gossip names was removed.
-fn awaits_map(introduced: &[StoreId], peer: StoreId, is_listed: impl Fn(StoreId) -> bool) -> bool {
-    introduced.first().is_some_and(|sponsor| !is_listed(*sponsor))
+fn awaits_map(
+    introduced: &[StoreId],
+    age: Duration,
+    peer: StoreId,
+    is_listed: impl Fn(StoreId) -> bool,
+) -> bool {
+    introduced.first().is_some_and(|sponsor| age < FIRST_SYNC || !is_listed(*sponsor))
         && !introduced.contains(&peer)
         && !is_listed(peer)
 }
@@ -175,9 +187,14 @@ mod tests {
     fn a_new_node_talks_only_to_introduced_peers_until_it_has_the_map() {
         let [sponsor, member, removed] = [1, 2, 3].map(|id| StoreId::from_bytes([id; 16]));
         let introduced = [sponsor, member];
-        assert!(awaits_map(&introduced, removed, |_| false));
-        assert!(!awaits_map(&introduced, member, |_| false));
-        assert!(!awaits_map(&introduced, removed, |node| node == sponsor));
-        assert!(!awaits_map(&[], member, |_| false), "it has not just joined");
+        let (new, old) = (Duration::ZERO, FIRST_SYNC);
+        assert!(awaits_map(&introduced, old, removed, |_| false));
+        assert!(!awaits_map(&introduced, new, member, |_| false));
+        assert!(
+            awaits_map(&introduced, new, removed, |node| node == sponsor),
+            "it has only a part"
+        );
+        assert!(!awaits_map(&introduced, old, removed, |node| node == sponsor));
+        assert!(!awaits_map(&[], new, member, |_| false), "it has not just joined");
     }
 }
