@@ -97,7 +97,8 @@ impl Draft {
         if op.kind() == Kind::Edit && self.changes_only_on_demand() {
             Box::pin(self.apply_unrecorded(cx, op)).await?;
         } else if self.is_change(&view) {
-            let body = self.body(&view).encode()?;
+            let mut body = self.body(&view);
+            body.encode()?;
             committed.warnings.extend(self.superseded(&view).iter().map(|(key, service)| {
                 format!("service {} is removed: it was the project's service {key}", service.name)
             }));
@@ -106,7 +107,8 @@ impl Draft {
             }
             record_present(cx, &project)?;
             let point = Box::pin(self.take_point(cx, op, &mut committed.warnings)).await;
-            self.write(cx, op, &body, point)?;
+            replace_arrivals(&mut body, &cx.map_view(), &project);
+            self.write(cx, op, &body.encode()?, point)?;
             catch_up(cx).await;
             if let Err(error) = converge::run(cx, &project, true).await {
                 committed.warnings.push(error.message);
@@ -356,6 +358,17 @@ impl Draft {
             new.filter_map(|own| Some((own.id, earlier.volumes.get(&own.name)?.id))).collect();
         let copy = |(new, old)| Some(BACKUP_POLICY.set(new, &BACKUP_POLICY.readable(view, old)?));
         heirs.iter().filter_map(copy).collect()
+    }
+}
+
+/// Another release may arrive while the restore point is taken, with or without its records. The new one succeeds
+/// it, so a later pass must not take those records for newer edits.
+fn replace_arrivals(body: &mut Body, view: &MapView, project: &Name) {
+    let parent = Target::read(view, project).map(|parent| parent.body.definitions);
+    for mut arrived in parent.into_iter().chain([Definitions::read(view, project)]) {
+        // A route that is replaced and not wanted would be deleted.
+        arrived.routes.clear();
+        body.replaced.extend(arrived.fingerprints());
     }
 }
 

@@ -33,7 +33,9 @@ pub(super) async fn run(
 ) -> Result<Option<Left>, ApiError> {
     let mode = if target.body.has_new_data { Mode::ReleaseWithNewData } else { Mode::Release };
     let mut pass = Pass { cx, target, work, is_author, writer: Writer::new(cx, mode) };
+    tracing::debug!(release = target.release.id.number, is_author, ?work, "applying a release");
     Box::pin(pass.run()).await?;
+    tracing::debug!(release = target.release.id.number, left = ?pass.writer.left, "ended a pass");
     Ok(pass.writer.left)
 }
 
@@ -160,7 +162,11 @@ impl Pass<'_> {
                     || essence(&old) == essence(&new)
             }
         };
-        (self.is_author || is_due).then_some(new)
+        if !self.is_author && !is_due {
+            tracing::debug!(service = %new.name, "a service was changed after its release");
+            return None;
+        }
+        Some(new)
     }
 
     async fn write_secrets(&self, services: &[ServiceSpec]) -> Result<(), ApiError> {
