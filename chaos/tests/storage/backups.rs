@@ -4,6 +4,7 @@
 use super::*;
 
 const FILL: &str = "mkdir in; cd in; echo old >note; touch -d 2020-01-01 note; ln note same; ln -s note link; \
+     printf 'SQLite format 3\\0old' >app.db; echo old log >app.db-wal; \
      truncate -s 260M sparse; mkfifo pipe; chown -R 70:71 .; chmod 710 .";
 const CHANGE: &str = "echo new >note; touch -d 2020-01-01 note";
 const DESCRIBE: &str = "stat -c '%u:%g %a' .; stat -c '%n %F %u:%g %a %h %s' *; cat note";
@@ -48,6 +49,10 @@ async fn round_trip(mut mesh: Mesh) -> Result<()> {
     inside("rm in/note").await?;
     node.run(&["backup", "restore", VOLUME, "--path", "in/note"]).await?;
     ensure!(inside("cat in/note").await?.trim() == "new");
+    inside("cd in; echo new log >app.db-wal; echo index >app.db-shm").await?;
+    node.run(&["backup", "restore", VOLUME, "--path", "in/app.db"]).await?;
+    let journals = inside("cat in/app.db-*").await?;
+    ensure!(journals.trim() == "old log", "the SQLite database has the journals {journals}");
     mesh.judge_logs()?;
     mesh.stop().await
 }
