@@ -5,7 +5,7 @@ use std::time::Duration;
 use flocker_api::{ApiError, RollbackRequest};
 use flocker_base::Name;
 use flocker_protocol::messages::Request;
-use flocker_protocol::releases::{self, RolledBack};
+use flocker_protocol::releases::{self, RolledBack, ServicePlan};
 
 use super::scope::Use;
 use super::services::show_changed;
@@ -34,18 +34,17 @@ pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended>
             output::result(&crate::render::revisions(&list))
         };
     }
-    let request = RollbackRequest { service: service.clone(), to: args.to, data: args.data };
+    let mut request = RollbackRequest { service: service.clone(), to: args.to, data: args.data };
     if args.dry_run {
-        let plan =
-            transfers::ask(context, |reply| Request::PlanServiceRollback(request, reply)).await?;
-        if context.json() {
-            return output::document(plan);
-        }
-        let first = format!("service {service} would return to revision {}", plan.revision);
-        let volumes = plan.volumes.iter().map(ToString::to_string);
-        return show_plan([first].into_iter().chain(plan.changes).chain(volumes));
+        let plan = plan_service(context, request).await?;
+        return if context.json() { output::document(plan) } else { show_plan(lines_of(plan)) };
     }
     if args.data && !args.yes {
+        // An older agent gives no plan. If the rollback is refused, the request itself says why.
+        if let Ok(plan) = plan_service(context, request.clone()).await {
+            request.to = Some(plan.revision);
+            lines_of(plan).for_each(|line| output::note(&clean(&line)));
+        }
         confirm(
             context,
             &format!(
@@ -57,6 +56,19 @@ pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended>
     let client = context.client(TIMEOUT);
     let asking = client.rollback(&request, context.steps());
     show_changed(context, unless_interrupted(asking, MAY_GO_ON).await?)
+}
+
+async fn plan_service(
+    context: &Context,
+    request: RollbackRequest,
+) -> Result<ServicePlan, ApiError> {
+    transfers::ask(context, |reply| Request::PlanServiceRollback(request, reply)).await
+}
+
+fn lines_of(plan: ServicePlan) -> impl Iterator<Item = String> {
+    let first = format!("service {} would return to revision {}", plan.service, plan.revision);
+    let volumes = plan.volumes.into_iter().map(|fate| fate.to_string());
+    [first].into_iter().chain(plan.changes).chain(volumes)
 }
 
 async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {

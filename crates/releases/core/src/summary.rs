@@ -29,7 +29,12 @@ const SHOWN: [&str; 10] = [
 pub fn summary(old: &Definitions, new: &Definitions) -> Vec<String> {
     let settings = |own: &Service| [of_service(&own.spec, ""), of_updates(own.updates)].concat();
     let mut lines = compare("service", &old.services, &new.services, |old, new| {
-        let mut fields = phrases(&changes(&settings(old), &settings(new)));
+        let mut changed = changes(&settings(old), &settings(new));
+        // A service with a volume always stops first, so its order says nothing.
+        if old.spec.volume.is_some() || new.spec.volume.is_some() {
+            changed.retain(|change| change.field != "update_config.order");
+        }
+        let mut fields = phrases(&changed);
         fields.extend((old.rules != new.rules).then(|| "placement changed".to_owned()));
         fields.extend(
             (old.spec.volume_id() != new.spec.volume_id())
@@ -57,7 +62,8 @@ pub fn summary(old: &Definitions, new: &Definitions) -> Vec<String> {
     lines
 }
 
-fn phrases(changes: &[FieldChange]) -> Vec<String> {
+/// A phrase for each changed setting.
+pub fn phrases(changes: &[FieldChange]) -> Vec<String> {
     changes.iter().map(phrase).collect()
 }
 

@@ -22,7 +22,7 @@ use flocker_gossip::model::{Revision, ServiceProgress, ServiceSpec, UpdateOutcom
 use flocker_plan::model::Decode as _;
 use flocker_protocol::releases::ServicePlan;
 use flocker_records::{groups, lifecycle, saved_secrets, updates};
-use flocker_releases_core::unfinished;
+use flocker_releases_core::{summary, unfinished};
 use flocker_snapshots::context::SnapshotContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -169,7 +169,7 @@ pub async fn plan(
     Ok(ServicePlan {
         service: service.name,
         revision: revision.number,
-        changes: changes.map(|change| format!("{} changes", change.field)).collect(),
+        changes: summary::phrases(&Vec::from_iter(changes)),
         volumes: data.map(|data| data.fates).unwrap_or_default(),
     })
 }
