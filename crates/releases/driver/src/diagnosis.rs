@@ -7,8 +7,9 @@ use flocker_agent::state::operation_records::{self, Subject};
 use flocker_base::{Name, WallTime};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
+use flocker_records::restores::awaits_restore;
 use flocker_releases_core::target::Target;
-use flocker_releases_core::{Cause, Release, passes, unfinished};
+use flocker_releases_core::{Cause, Release, held, passes, unfinished};
 
 /// For so long, a new release is shown only as an operation.
 const FIRST_PASS: Duration = Duration::from_secs(30);
@@ -19,7 +20,10 @@ pub fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
         let own =
             incomplete(view, &project, cx.clock.wall()).into_iter().chain(lost(cx, view, &project));
         found.extend(own.map(|own| own.command(format!("flocker history -p {project}"))));
-        found.extend(half_rolled_back(view, &project));
+        if !has_replacing_operation(view, &project) {
+            found.extend(half_rolled_back(view, &project));
+            found.extend(left_stopped(view, &project));
+        }
     }
     found
 }
@@ -39,19 +43,42 @@ fn incomplete(view: &MapView, project: &Name, now: WallTime) -> Option<Finding> 
     Some(Finding::warning(id, text).transient().reason(&reason))
 }
 
-/// A deployment or a `down` takes an unfinished rollback out of status, and leaves its data as it is.
-fn half_rolled_back(view: &MapView, project: &Name) -> Option<Finding> {
-    let mark = unfinished::read(view, project)?;
+/// Status shows such an operation itself, until a deployment or a `down` takes its place.
+fn has_replacing_operation(view: &MapView, project: &Name) -> bool {
     let subject = Subject::Project(project.clone());
     let mut records = operation_records::all(view).into_iter().map(|stored| stored.record);
-    if records.any(|record| record.kind.replaces_data() && record.subject == subject) {
-        return None;
-    }
+    records.any(|record| record.kind.replaces_data() && record.subject == subject)
+}
+
+fn half_rolled_back(view: &MapView, project: &Name) -> Option<Finding> {
+    let mark = unfinished::read(view, project)?;
     let text = format!(
         "the rollback of project {project} is unfinished, and its volumes may be from different times"
     );
     let id = Kind::OperationInterrupted.of_item(format!("rollback/{project}"));
     Some(Finding::warning(id, text).command(mark.rollback?))
+}
+
+/// The services of a rollback or restore that has failed while it was stopping them.
+fn left_stopped(view: &MapView, project: &Name) -> Vec<Finding> {
+    let mut names = held(view, project);
+    names.retain(|name| {
+        let service = view.service_named(name).filter(|service| service.stopped);
+        service.is_some_and(|it| !it.volume_id().is_some_and(|id| awaits_restore(view, id)))
+    });
+    // After new data, the members that are held wait for their siblings.
+    if names.is_empty()
+        || unfinished::read(view, project).is_some()
+        || Target::read(view, project).is_some_and(|target| target.body.has_new_data)
+    {
+        return Vec::new();
+    }
+    let finding = |name: Name| {
+        let text = format!("service {name} was stopped by a rollback or restore that has failed");
+        Finding::warning(Kind::OperationInterrupted.of_service(&name), text)
+            .command(format!("flocker service start /{name}"))
+    };
+    names.into_iter().map(finding).collect()
 }
 
 fn lost(cx: &Context, view: &MapView, project: &Name) -> Option<Finding> {

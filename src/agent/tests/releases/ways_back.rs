@@ -9,7 +9,7 @@ use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::Removal;
 use flocker_protocol::releases::{Rollback, RolledBack};
 use flocker_protocol::restore_points::PointRequest;
-use flocker_releases::deployment::project_rollback;
+use flocker_releases::deployment::{project_rollback, replacement};
 use flocker_releases::restore_point::requests;
 use flocker_releases_core::annotations::RESTORE_POINT;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
     ApiError, CloneSource, Destination, DownRequest, ErrorCode, MoveRequest, Operations as _,
-    ProjectRequest, RollbackRequest, ServiceState, VolumeRequest,
+    ProjectRequest, RollbackRequest, ServiceRequest, ServiceState, VolumeRequest,
 };
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 use crate::manifest::{SecretSource, SecretValue};
@@ -228,7 +228,10 @@ async fn volumes_that_were_added_since_keep_their_data_and_are_empty_in_a_clone(
     let source = CloneSource { project: name("test"), at: Some("first".to_owned()) };
     let text = file("2", &later).to_string();
     let cloned = cluster.try_up_as("copy", &text, |it| it.clone_from = Some(source)).await.unwrap();
-    assert!(cloned.notes.iter().any(|it| it.contains("copy-index is created empty")), "{cloned:?}");
+    for volume in ["copy-index", "uploads"] {
+        let fate = format!("volume {volume} is created empty");
+        assert!(cloned.notes.iter().any(|it| it.contains(&fate)), "{cloned:?}");
+    }
     cluster.settle().await;
     assert_eq!(files("copy-"), ["old", "", ""]);
 
@@ -295,6 +298,27 @@ async fn a_repeated_rollback_keeps_the_undo_point_of_its_first_attempt() {
 }
 
 #[tokio::test]
+async fn status_names_the_services_that_a_failed_rollback_has_left_stopped() {
+    let cluster = start(1, &["db:data"]).await;
+    let node = &cluster.nodes[0];
+    let advice = async || {
+        let problems = node.api.status_report().await.unwrap().problems.into_iter();
+        let commands = problems.filter_map(|problem| problem.entry.command);
+        Vec::from_iter(commands.filter(|command| command.starts_with("flocker service start")))
+    };
+    replacement::stop(&node.cx, &name("test"), &mpsc::channel(1).0).await.unwrap();
+    release(&cluster, &file("2", &["db:data"])).await;
+    assert_eq!(advice().await, ["flocker service start /db"]);
+    for request in [
+        ServiceRequest::Start { service: name("db") },
+        ServiceRequest::Stop { service: name("db") },
+    ] {
+        node.api.service(request, mpsc::channel(1).0).await.unwrap();
+        assert_eq!(advice().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
 async fn a_rollback_that_an_agent_has_finished_keeps_its_undo_point_when_it_is_repeated() {
     let cluster = start(1, &["db:data"]).await;
     let node = &cluster.nodes[0];
@@ -311,9 +335,14 @@ async fn a_rollback_that_an_agent_has_finished_keeps_its_undo_point_when_it_is_r
     }
     eventually("it is resumed", async || (version(&cluster, "db") == "1").then_some(())).await;
     cluster.settle().await;
+    cluster.touch("db", "/data", "between");
     let done = roll_back(node, to(Some("first"))).await.unwrap();
     roll_back(node, to(done.kept.as_deref())).await.unwrap();
     assert_eq!(version(&cluster, "db"), "2");
+    let warning = done.warnings.iter().find(|it| it.contains("only the repetition")).unwrap();
+    roll_back(node, to(warning.split(' ').rev().nth(1))).await.unwrap();
+    assert_eq!(version(&cluster, "db"), "1");
+    assert_eq!(cluster.files("db", "/data"), ["between"]);
 }
 
 #[tokio::test]

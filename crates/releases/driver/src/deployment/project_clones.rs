@@ -1,9 +1,10 @@
 //! Creates the volumes of a project that is a clone of another.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use flocker_agent::catalog::browse::find;
+use flocker_agent::catalog::browse::{Found, find};
 use flocker_agent::catalog::selector::{format_time, id, moment};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::find_volume;
@@ -12,9 +13,9 @@ use flocker_base::{Name, VolumeId, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_manifest::PolicyDraft;
 use flocker_plan::deploy::project::cloning::Cloning;
+use flocker_records::groups;
 use flocker_releases_core::fates::{Fate, Saved, VolumeFate, fate};
 use flocker_releases_core::restore_points::{self, Cause, PointVolume, RestorePoint};
-use flocker_replicate::SnapshotInfo;
 use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::volumes;
 use tokio::sync::mpsc;
@@ -33,6 +34,8 @@ pub(crate) struct VolumeClone {
     fault: Option<String>,
     /// Whether the original is newer than that time. The deployment then creates this volume empty.
     is_empty: bool,
+    /// The members of a group that its snapshot lacks.
+    later_members: BTreeSet<Name>,
 }
 
 impl fmt::Display for VolumeClone {
@@ -44,7 +47,13 @@ impl fmt::Display for VolumeClone {
         }
         let time = taken_at.map_or_else(|| "now".to_owned(), format_time);
         write!(f, "volume {name} is a clone of {original} as of {time}")?;
-        fault.iter().try_for_each(|why| write!(f, ", not of the project's common instant: {why}"))
+        if let Some(why) = fault {
+            write!(f, ", not of the project's common instant: {why}")?;
+        }
+        self.later_members.iter().try_for_each(|member| {
+            let fate = VolumeFate { volume: member.clone(), fate: Fate::CreatedEmpty };
+            write!(f, "; its {fate}, because it did not exist yet")
+        })
     }
 }
 
@@ -98,12 +107,13 @@ async fn select(
             taken_at: None,
             fault: None,
             is_empty: false,
+            later_members: BTreeSet::new(),
         };
         if let Some(at) = at {
             let volume = find_volume(cx, &clone.original)?.spec.id;
             let saved = point.and_then(|point| point.volume(volume));
-            let info = match Box::pin(snapshot(cx, &clone.original, saved, at)).await {
-                Ok(info) => info,
+            let found = match Box::pin(snapshot(cx, &clone.original, saved, at)).await {
+                Ok(found) => found,
                 Err(error) => {
                     let time = point.map(|point| point.taken).or(moment(at, cx.clock.wall()));
                     let is_newer = saved.is_none() && time.is_some_and(|it| is_newer(volume, it));
@@ -116,6 +126,11 @@ async fn select(
                     continue;
                 }
             };
+            let members =
+                BTreeSet::from_iter(groups::members(&cx.map_view(), volume).into_keys().cloned());
+            let saved_members = Box::pin(set_back::members_in(cx, &found, members.clone())).await?;
+            clone.later_members = &members - &saved_members;
+            let info = found.snapshot.info;
             clone.snapshot = Some(id(&info.guid));
             clone.taken_at = Some(
                 saved.filter(|saved| saved.is_fresh).map_or(info.taken_at, |saved| saved.taken),
@@ -136,15 +151,15 @@ async fn snapshot(
     volume: &Name,
     saved: Option<&PointVolume>,
     at: &str,
-) -> Result<SnapshotInfo, ApiError> {
+) -> Result<Found, ApiError> {
     if let Some(after_exit) = saved.and_then(|saved| saved.after_exit)
         && let Ok(found) = find(cx, volume, &id(&after_exit)).await
     {
-        return Ok(found.snapshot.info);
+        return Ok(found);
     }
     let selector =
         saved.and_then(|saved| saved.snapshot.as_ref()).map_or_else(|| at.to_owned(), id);
-    Ok(find(cx, volume, &selector).await?.snapshot.info)
+    find(cx, volume, &selector).await
 }
 
 /// Ids begin with the time of their creation.

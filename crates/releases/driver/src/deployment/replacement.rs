@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::error::of_map;
@@ -15,6 +16,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ProjectSpec, RouteSpec, SecretSpec, ServiceSpec};
 use flocker_manifest::route::rules::is_extended;
 use flocker_plan::deploy::project::history::History;
+use flocker_protocol::releases::Rollback;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Secret, Service};
 use flocker_releases_core::restore_points::{self, RestorePoint};
@@ -24,9 +26,12 @@ use flocker_routes::route_rules;
 use tokio::sync::mpsc;
 
 use super::converge;
-use super::release::{Draft, RETRY_WINDOW, after_change, record_present};
+use super::release::{Draft, after_change, record_present};
 use crate::context::ReleaseContext;
 use crate::{lifecycle, restore_point, services};
+
+/// For so long after an agent has finished an interrupted command, the same command counts as its repetition.
+const REPETITION_WINDOW: Duration = Duration::from_secs(3600);
 
 /// A project from a backup, with this cluster's ids.
 pub struct Restored {
@@ -152,11 +157,14 @@ pub fn undo_point(
     let current = flocker_releases_core::current(&cx.map_view(), project);
     let repeated = current.filter(|release| {
         release.resumed == Some(op.command())
-            && cx.clock.wall().saturating_since(release.created) < RETRY_WINDOW
+            && cx.clock.wall().saturating_since(release.created) < REPETITION_WINDOW
     });
     let Some(first) = repeated.and_then(|release| release.point) else { return latest };
+    let (project, point) = (project.clone(), Some(latest));
+    let only_latest = Rollback { project, to: None, point, data: true, is_plan: false }.command();
     warnings.push(format!(
-        "an agent had finished the first attempt; what was written since is in restore point {latest}"
+        "an agent had finished an interrupted attempt at this, and the undo returns to before that; \
+         to undo only the repetition: {only_latest}"
     ));
     first
 }

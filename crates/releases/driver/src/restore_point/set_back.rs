@@ -248,7 +248,7 @@ impl Target {
 }
 
 /// Those of a group's members that a snapshot has.
-async fn members_in(
+pub(crate) async fn members_in(
     cx: &Arc<Context>,
     found: &Found,
     members: BTreeSet<Name>,
