@@ -115,6 +115,8 @@ pub(crate) struct History {
     pub(crate) actions: Vec<Action>,
     /// The steps of the schedule that have run.
     pub(crate) steps: Vec<usize>,
+    /// The model's commands that a fault has struck, each with the number of its steps until then.
+    pub(crate) interruptions: Vec<(&'static str, usize)>,
     pub(crate) writes: Vec<Write>,
     pub(crate) starts: Vec<(Duration, Service, u32)>,
     pub(crate) losses: Vec<Loss>,

@@ -133,6 +133,8 @@ struct Life {
     points: BTreeMap<String, Moment>,
     backup: Option<Moment>,
     has_guest: bool,
+    /// A release that an agent has made for an interrupted way back, and the state before that.
+    unreported: Option<(u32, Moment)>,
 }
 
 /// Runs the selected steps, or else all.
@@ -165,6 +167,7 @@ pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
         points: BTreeMap::new(),
         backup: None,
         has_guest: false,
+        unreported: None,
     };
     let seeds = Vec::from_iter((0..random::within(6..14)).map(|_| rand::random()));
     let first = life.file.clone();

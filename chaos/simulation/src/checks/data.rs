@@ -175,18 +175,12 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
     };
     let all_nodes =
         Vec::from_iter(history.actions.iter().flat_map(|action| action.effects.nodes.clone()));
-    let created = history.writes.iter().find(|it| it.volume == last.volume).unwrap_or(last).started;
-    let is_rival = next.volume != last.volume
-        && next.previous.is_none()
-        && history
-            .causes(Effect::Outage, "", created, created)
-            .any(|it| it.ended + STOPPING >= next.started);
     let is_gone = history.is_gone(last.node, next.at) || history.is_gone(next.node, next.at);
     is_failover(&[last.node, next.node])
         .then_some(Explanation::Failover)
         .or(request)
         .or(is_failover(&all_nodes).then_some(Explanation::ThirdNode))
-        .or(is_rival.then_some(Explanation::RivalVolume))
+        .or(is_on_rival_volume(history, loss).then_some(Explanation::RivalVolume))
         .or(is_gone.then_some(Explanation::GoneNode))
         .ok_or_else(|| {
             let kind = if last.service.is_member() { "the member " } else { "" };
@@ -199,6 +193,22 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
                 cause.unwrap_or_default()
             )
         })
+}
+
+/// Whether the two writes are on volumes that were created during one outage, and the later finds all of its own.
+fn is_on_rival_volume(history: &History, loss: Loss) -> bool {
+    let (last, next) = (&history.writes[loss.last], &history.writes[loss.next]);
+    let mut created = [last, next].map(|write| {
+        history.writes.iter().find(|it| it.volume == write.volume).unwrap_or(write).started
+    });
+    created.sort();
+    let earlier = &history.writes[..loss.next];
+    let own = earlier.iter().rposition(|it| it.volume == next.volume && it.service == next.service);
+    next.volume != last.volume
+        && next.previous == own
+        && history
+            .causes(Effect::Outage, "", created[0], created[0])
+            .any(|outage| outage.ended + STOPPING >= created[1])
 }
 
 /// The command that has replaced the data between two writes. One with an unknown outcome has done so once or never.

@@ -183,7 +183,7 @@ pub(crate) fn has_no_stray_volume(status: &Status) -> Result<(), String> {
 }
 
 /// A service may differ only if an operator has rolled it back, if the project has returned to the middle of a
-/// rollout, or if status names its failed or stalled update.
+/// rollout, or if status names its failed or stalled update, or its removal that waits.
 pub(crate) async fn one_release(project: &'static str) {
     let is_whole = async || {
         let problems = problems().await?;
@@ -195,12 +195,19 @@ pub(crate) async fn one_release(project: &'static str) {
                 service.with_dependency().any(|own| expected::concerns(problem, own))
             })
         };
+        let removal_waits = problems.iter().any(|problem| {
+            problem.kind == ProblemKind::ReleaseIncomplete
+                && problem.entry.text.contains("it leaves once")
+        });
+        let is_leaving =
+            |service: Service| removal_waits && projects::servers(project).all(|it| it != service);
         let mut serving = cluster::containers();
         serving.retain(|own| own.service.project == project && own.serves());
         let releases = |all: &[Container]| BTreeSet::from_iter(all.iter().map(|own| own.release));
         let is_uniform = releases(&serving).len() <= 1;
         serving
             .retain(|own| !expected::may_be_rolled_back(own.service) && !has_failed(own.service));
+        serving.retain(|own| !is_leaving(own.service));
         let newest = releases(&serving).pop_last().unwrap_or_default();
         serving.retain(|own| own.release == newest || !expected::may_be_from_rollout(own, newest));
         match releases(&serving) {
@@ -234,12 +241,15 @@ pub(crate) async fn probe_failover(status: &Status, stays_together: bool) {
     let victim = pick(victims);
     let had_address = victim.has_address();
     let outage = async {
+        let replicas_agree = stays_together && together::replicas_agree(victim);
         if had_address {
             super::floating::verify_takeover().await;
         }
         let returned = within(FAILOVER_LIMIT, have_returned).await;
-        if stays_together && returned.is_ok() {
+        if replicas_agree && returned.is_ok() {
             together::verify(1).await;
+        } else if stays_together && !replicas_agree {
+            history().excuse(Check::ProjectTogether);
         }
         returned
     };

@@ -1,13 +1,15 @@
 //! The shop's single instances share a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flocker::api::{Status, VolumeStatus};
+use flocker_replicate::Backend as _;
 
 use super::Check;
 use crate::cluster::{self, within};
 use crate::history::history;
+use crate::machine::Machine;
 use crate::projects::SHOP;
 
 /// A node on which an instance has kept failing is left out for a while.
@@ -41,6 +43,23 @@ pub(super) async fn verify(most: usize) {
     };
     let outcome = within(FOLLOW_LIMIT, is_together).await;
     history().judge(Check::ProjectTogether, SHOP, outcome);
+}
+
+/// Whether the other nodes have the same newest snapshot of each of the shop's volumes. If not, the one that is
+/// ahead must take that volume over, wherever the others go.
+pub(super) fn replicas_agree(lost: &Machine) -> bool {
+    let mut volumes = BTreeMap::new();
+    for write in history().writes.iter().filter(|write| write.service.project == SHOP) {
+        volumes.insert(write.service, write.volume);
+    }
+    volumes.into_values().all(|volume| {
+        let others = cluster::machines().into_iter().filter(|other| other.index != lost.index);
+        let newest = others.filter_map(|machine| {
+            let lists = machine.storage.iter().filter_map(|backend| backend.list(volume).ok());
+            lists.flatten().map(|snapshot| snapshot.head).max()
+        });
+        BTreeSet::from_iter(newest).len() <= 1
+    })
 }
 
 /// Verifies that the web server has followed the volumes. Returns whether these have the same master and replicas.

@@ -13,13 +13,15 @@ use crate::history::{Outcome, history};
 use crate::machine::Machine;
 use crate::operations::{Command, Report};
 use crate::operator::{self, Operator};
-use crate::random::{chance, pick, seconds};
+use crate::random::{self, chance, pick, seconds};
 use crate::scenario::SETTLE_LIMIT;
 
 use super::{Derailed, application};
 
 /// An agent that has just started waits for its peers before it updates services.
 const RESUMPTION: Duration = Duration::from_secs(8);
+/// No command of the model has more steps. `--coverage` lists those at which each was struck.
+const MAX_STEPS: usize = 24;
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// What has come of a command.
@@ -88,14 +90,16 @@ pub(super) async fn run(
     let (mut ended, mut struck) = (None, None);
     if is_struck {
         let fault = choose_fault();
-        let (steps, length, hits_step) =
-            (pick([0, 1, 1, 2, 2, 3, 4, 5, 6, 7]), seconds(2.0..20.0), chance(0.6));
+        // Most commands have few steps.
+        let steps = random::within(0..pick([4, 8, 8, MAX_STEPS]));
+        let (length, hits_step) = (seconds(2.0..20.0), chance(0.6));
         tokio::select! {
             biased;
             result = &mut running => ended = Some(result),
             machine = after_steps(steps) => {
                 let machine = machine.filter(|_| hits_step).unwrap_or_else(|| pick(cluster::machines()));
                 struck = Some(fault.name);
+                history().interruptions.push((command.name, steps));
                 ended = Some(tokio::join!(&mut running, fault.during(machine, sleep(length))).0);
             }
         }

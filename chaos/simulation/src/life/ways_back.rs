@@ -171,7 +171,9 @@ impl Life {
             Self::keep_saved_rows(&mut before);
         }
         let has_returned = ending.report.outcome == Outcome::Done;
+        let unreported = self.unreported.clone().filter(|(release, _)| *release == self.release);
         if self.has_new_release().await {
+            self.unreported = (has_data && !has_returned).then(|| (self.release, before.clone()));
             let kind = "that went back";
             let is_plain = has_returned && !before.services.is_empty() && !before.follows_failure;
             // The data can follow a rollback to the previous code.
@@ -196,16 +198,39 @@ impl Life {
                 &format!("the route {url} of both states is gone{context}"),
             );
         }
+        Ok(self.choose_undo(&ending, before, unreported.map(|(_, moment)| moment)))
+    }
+
+    /// One of the commands that a way back has printed for undoing it. If it repeats an attempt that an agent has
+    /// finished, the undo returns to the state before that, and a warning gives the command for the repetition alone.
+    fn choose_undo(
+        &self,
+        ending: &Ending,
+        before: Moment,
+        before_unreported: Option<Moment>,
+    ) -> Option<WayBack> {
         let output = ending.report.output();
-        let undo = operator::command_after(&output, "to undo that:")
-            .filter(|_| !before.services.is_empty());
+        let undo = operator::command_after(&output, "to undo that:")?;
+        let only_latest = operator::command_after(&output, "to undo only the repetition:");
+        let (line, target) = match (only_latest, before_unreported) {
+            (None, _) => (undo, before),
+            (Some(_), None) if ending.is_repeated => (undo, before),
+            // Either of two attempts may be the one that an agent has finished.
+            (Some(_), Some(_)) if ending.is_repeated => return None,
+            (Some(line), Some(_)) if chance(0.5) => (line, before),
+            (Some(_), Some(earlier)) => (undo, earlier),
+            (Some(_), None) => {
+                self.violate(Check::WayBackAsModelled, "it takes a new command for a repetition");
+                return None;
+            }
+        };
         let context = if ending.is_repeated { " [of a command that was repeated]" } else { "" };
-        Ok(undo.map(|line| WayBack {
+        (!target.services.is_empty()).then(|| WayBack {
             line: line.to_owned(),
-            target: before,
+            target,
             has_data: true,
             context: context.to_owned(),
-        }))
+        })
     }
 
     /// Without a fault, a command may fail only if something that it needs is gone, and then changes nothing.

@@ -67,6 +67,9 @@ fn finish(history: &History) -> ! {
             usize::from(history.beside(action).any(|other| !other.is_fault()));
         coverage.beside_fault += usize::from(history.beside(action).any(|other| other.is_fault()));
     }
+    for (name, step) in &history.interruptions {
+        report.interruptions.entry((*name).to_owned()).or_default().insert(*step);
+    }
     let is_written =
         serde_json::to_vec(&report).is_ok_and(|json| std::fs::write(REPORT_FILE, json).is_ok());
     std::process::exit(i32::from(!is_written));

@@ -1,6 +1,6 @@
 //! What one seed reports, and the tables of a whole run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum as _;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,8 @@ pub(super) struct Report {
     pub(super) violations: Vec<Violation>,
     pub(super) verdicts: BTreeMap<Check, Verdicts>,
     pub(super) coverage: BTreeMap<String, Coverage>,
+    /// The steps at which a fault has struck each of the model's commands.
+    pub(super) interruptions: BTreeMap<String, BTreeSet<usize>>,
 }
 
 /// How often an operation, a fault or a probe has occurred.
@@ -38,6 +40,7 @@ pub(super) struct Totals {
     faulty_seconds: u64,
     verdicts: BTreeMap<Check, Verdicts>,
     coverage: BTreeMap<String, Coverage>,
+    interruptions: BTreeMap<String, BTreeSet<usize>>,
     /// The seeds that have found each known fault.
     known: BTreeMap<String, Vec<u64>>,
 }
@@ -52,6 +55,9 @@ impl Totals {
             sum.succeeded += own.succeeded;
             sum.beside_operation += own.beside_operation;
             sum.beside_fault += own.beside_fault;
+        }
+        for (name, steps) in &report.interruptions {
+            self.interruptions.entry(name.clone()).or_default().extend(steps);
         }
         for (check, own) in &report.verdicts {
             let sum = self.verdicts.entry(*check).or_default();
@@ -75,6 +81,9 @@ impl Totals {
         let mut has_passed = self.failed == 0;
         if arguments.coverage {
             has_passed &= self.print_coverage(arguments.model);
+            for (name, steps) in &self.interruptions {
+                println!("{name:32} interrupted at the steps {steps:?}");
+            }
             has_passed &= self.print_verdicts(arguments.model);
         }
         for (name, seeds) in &self.known {

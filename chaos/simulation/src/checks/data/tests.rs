@@ -5,7 +5,7 @@ use std::time::Duration;
 use flocker_base::{Epoch, VolumeId};
 
 use super::{Explanation, explain};
-use crate::effects::Effects;
+use crate::effects::{Effect, Effects};
 use crate::history::{Action, History, Loss, Outcome, Write};
 use crate::projects::{SHOP, Service};
 
@@ -84,4 +84,16 @@ fn a_snapshot_rollback_explains_only_the_data_of_its_snapshot() {
     assert_eq!(verdict(&history), Some(Explanation::Exact(0)));
     history.targets.insert((0, DB), Some(6));
     assert_eq!(verdict(&history), None);
+}
+
+#[test]
+fn a_rival_volume_explains_no_loss_of_its_own_writes() {
+    for (found, expected) in [(10, Some(Explanation::RivalVolume)), (9, None)] {
+        let mut history = history_with(SHOP, "status", Outcome::Done, found);
+        history.writes[11..20].iter_mut().for_each(|it| it.volume = VolumeId::from_bytes([2; 16]));
+        assert_eq!(verdict(&history), None, "there was no outage");
+        history.actions[0].began = Duration::ZERO;
+        history.actions[0].effects = Effects::on(0, &[Effect::Outage]);
+        assert_eq!(verdict(&history), expected);
+    }
 }
