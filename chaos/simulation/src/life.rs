@@ -133,8 +133,8 @@ struct Life {
     points: BTreeMap<String, Moment>,
     backup: Option<Moment>,
     has_guest: bool,
-    /// A release that an agent has made for an interrupted way back, and the state before that.
-    unreported: Option<(u32, Moment)>,
+    /// The release of a way back that a fault has struck, and the state before its first attempt if that is certain.
+    unreported: Option<(u32, Option<Moment>)>,
 }
 
 /// Runs the selected steps, or else all.

@@ -103,7 +103,19 @@ pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
         return false;
     };
     let ran_before = history.starts.iter().rfind(|(at, own, _)| *own == service && at <= deployed);
+    let reached =
+        history.starts.iter().find(|(_, own, other)| *own == service && *other == release);
+    let reached = reached.map_or(Duration::MAX, |(at, ..)| *at);
+    let takes_point = |action: &Action| {
+        let commands = ["deploy", "create --all", "backup create", "rollback", "restore"];
+        action.concerns(service.project)
+            && action.outcome != Outcome::Refused
+            && action.overlaps(*deployed, reached)
+            && commands.iter().any(|words| action.text.contains(words))
+            && !action.text.contains(&format!("/{release}.yaml"))
+    };
     has_gone_back(&history, service.project)
+        && history.actions.iter().any(takes_point)
         && ran_before.is_some_and(|(.., earlier)| *earlier <= container.release)
 }
 

@@ -74,6 +74,8 @@ impl Life {
             self.present
                 .held_back
                 .extend(before.services.get("site").map(|own| ("site", own.clone())));
+        } else if !self.present.services.is_empty() {
+            self.present.held_back.clear();
         }
         if self.has_new_release().await {
             let was_saved = ending.fault.is_none() && saver.is_some() && saver != saver_start();
@@ -179,6 +181,8 @@ impl Life {
         self.succeed(WIKI, "down --yes").await?;
         self.expect(Check::ChangeAsModelled, &[Expectation::down(&self.present)], "").await?;
         self.has_new_release().await;
+        // If the next release's job fails, a way back gives the site as it ran last.
+        self.present.held_back.extend(before.services.get("site").map(|own| ("site", own.clone())));
         // The `down` of a failed release counts as one of its retries.
         let kind = DOWN;
         self.last_release = (!before.follows_failure).then_some(LastRelease {

@@ -173,9 +173,17 @@ impl Life {
         let has_returned = ending.report.outcome == Outcome::Done;
         let unreported = self.unreported.clone().filter(|(release, _)| *release == self.release);
         if self.has_new_release().await {
-            self.unreported = (has_data && !has_returned).then(|| (self.release, before.clone()));
+            let may_be_unreported = has_data && ending.fault.is_some();
+            self.unreported = may_be_unreported.then(|| {
+                // It may itself have been a repetition.
+                (self.release, unreported.is_none().then(|| before.clone()))
+            });
+            self.present.held_back.clear();
             let kind = "that went back";
-            let is_plain = has_returned && !before.services.is_empty() && !before.follows_failure;
+            // One that changes nothing only records what it has found.
+            let is_change = has_data || before.services != self.present.services;
+            let is_plain =
+                has_returned && is_change && !before.services.is_empty() && !before.follows_failure;
             // The data can follow a rollback to the previous code.
             let data = match self.last_release.take().map(|last| last.kind) {
                 _ if has_data => DefaultPoint::Refused,
@@ -201,13 +209,13 @@ impl Life {
         Ok(self.choose_undo(&ending, before, unreported.map(|(_, moment)| moment)))
     }
 
-    /// One of the commands that a way back has printed for undoing it. If it repeats an attempt that an agent has
-    /// finished, the undo returns to the state before that, and a warning gives the command for the repetition alone.
+    /// One of the commands that a way back has printed for undoing it. If it repeats an attempt whose success was
+    /// not reported, the undo returns to the state before that, and a warning gives the command for the repetition alone.
     fn choose_undo(
         &self,
         ending: &Ending,
         before: Moment,
-        before_unreported: Option<Moment>,
+        before_unreported: Option<Option<Moment>>,
     ) -> Option<WayBack> {
         let output = ending.report.output();
         let undo = operator::command_after(&output, "to undo that:")?;
@@ -215,10 +223,10 @@ impl Life {
         let (line, target) = match (only_latest, before_unreported) {
             (None, _) => (undo, before),
             (Some(_), None) if ending.is_repeated => (undo, before),
-            // Either of two attempts may be the one that an agent has finished.
+            // Either of two attempts may be the first that has replaced the data.
             (Some(_), Some(_)) if ending.is_repeated => return None,
             (Some(line), Some(_)) if chance(0.5) => (line, before),
-            (Some(_), Some(earlier)) => (undo, earlier),
+            (Some(_), Some(earlier)) => (undo, earlier?),
             (Some(_), None) => {
                 self.violate(Check::WayBackAsModelled, "it takes a new command for a repetition");
                 return None;
@@ -261,11 +269,9 @@ impl Life {
         {
             return;
         }
-        let warns = ending
-            .report
-            .stderr
-            .lines()
-            .any(|line| line.starts_with("warning") && line.contains("replica"));
+        let warns = ending.report.stderr.lines().any(|line| {
+            line.starts_with("warning") && line.contains("still has the replaced data")
+        });
         match ending.unreplicated.iter().find(|volume| volumes.contains(**volume)) {
             None => history().hold(Check::SetBackReplicated),
             Some(_) if warns => history().excuse(Check::SetBackReplicated),
