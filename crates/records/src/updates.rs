@@ -6,6 +6,7 @@ use std::time::Duration;
 use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
 use flocker_engine::Ended;
 use flocker_gossip::map::MapView;
+use flocker_manifest::route::rules::Rules;
 use flocker_model::{
     FailureAction, Revision, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdatePolicy,
 };
@@ -184,6 +185,12 @@ fn is_retry(of: &Revision, replaced: &ServiceSpec, at: WallTime) -> bool {
 
 fn trim(history: &mut Vec<Revision>, max_snapshots: usize) {
     let size = |all: &[Revision]| serde_json::to_vec(all).map_or(usize::MAX, |it| it.len());
+    if size(history) > MAX_HISTORY_BYTES {
+        // Route rules can be most of a definition, and a rollback keeps the present ones.
+        for options in history.iter_mut().filter_map(|it| it.spec.engine.options_mut()) {
+            options.set_label(Rules::LABEL, None);
+        }
+    }
     while history.len() > MAX_REVISIONS || size(history) > MAX_HISTORY_BYTES {
         history.remove(0);
     }
