@@ -29,7 +29,7 @@ use flocker_protocol::messages::{Command, Request, Signal, UNKNOWN_REQUEST};
 use flocker_protocol::pairs::FromReplica;
 use flocker_protocol::releases::{Rollback, RolledBack};
 use flocker_protocol::reply::{Outcome, Reply};
-use flocker_releases::deployment::project_rollback;
+use flocker_releases::deployment::{project_rollback, replacement};
 use flocker_releases::{lifecycle, rollout, service_rollback};
 use flocker_replicate::transfer::Totals;
 use flocker_tasks::SpawnBoxed as _;
@@ -240,7 +240,11 @@ impl Coordinator {
                 self.user.send(Signal::Step(step)).await;
             }
         };
-        tokio::join!(working, reporting).0
+        let done = tokio::join!(working, reporting).0?;
+        if done.kept.is_some() && !self.abandoned.is_cancelled() {
+            replacement::note_reported(&self.cx, &done.project).await;
+        }
+        Ok(done)
     }
 
     /// Once it has begun, it runs to its end whatever becomes of the client.

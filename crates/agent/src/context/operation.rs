@@ -138,11 +138,6 @@ impl Operation {
         self.record().command
     }
 
-    /// Whether an agent continues it in place of its command.
-    pub fn is_resumed(&self) -> bool {
-        self.record().attempts_left < MAX_ATTEMPTS
-    }
-
     pub fn current_step(&self) -> String {
         self.record().step.unwrap_or_default()
     }

@@ -18,6 +18,7 @@ use flocker_base::Name;
 use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::backup::{Action, BackupCommand, Restore, Restored, RestoredItem};
 use flocker_protocol::with_hint;
+use flocker_releases::deployment::replacement;
 use flocker_releases::deployment::waiting::awaitable;
 use flocker_routes::acme::records;
 use flocker_transfers::{master, unless};
@@ -208,6 +209,9 @@ impl Coordinator<'_> {
         }
         let ready = unless(self.transfer.abandoned.clone(), self.await_restored(&plan)).await;
         ready.map_err(|error| with_hint(error, "the data and the definitions are restored"))?;
+        for project in data::replaced_projects(&cx, &task, &plan) {
+            replacement::note_reported(&cx, &project).await;
+        }
         Ok(plan.report)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_api::{ApiError, RollbackRequest};
+use flocker_api::{ApiError, ErrorCode, RollbackRequest};
 use flocker_base::Name;
 use flocker_protocol::messages::Request;
 use flocker_protocol::releases::{self, RolledBack, ServicePlan};
@@ -41,9 +41,13 @@ pub(crate) async fn run(context: &Context, args: &Rollback) -> Result<(), Ended>
     }
     if args.data && !args.yes {
         // An older agent gives no plan. If the rollback is refused, the request itself says why.
-        if let Ok(plan) = plan_service(context, request.clone()).await {
-            request.to = Some(plan.revision);
-            lines_of(plan).for_each(|line| output::note(&clean(&line)));
+        match plan_service(context, request.clone()).await {
+            Ok(plan) => {
+                request.to = Some(plan.revision);
+                lines_of(plan).for_each(|line| output::note(&clean(&line)));
+            }
+            Err(error) if error.code == ErrorCode::Interrupted => return Err(error.into()),
+            Err(_) => {}
         }
         confirm(
             context,

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use flocker_base::{Name, StoreId, VolumeId};
 use flocker_records::annotations::IGNORED;
 
-use crate::Release;
 use crate::passes::Pass;
 use crate::restore_points::RestorePoint;
 use crate::restore_points::exits::Exit;
 use crate::unfinished::Unfinished;
+use crate::{Release, ReleaseId};
 
 flocker_records::annotations! {
     /// By project, and by author and slot. `None` is a free slot.
@@ -25,6 +25,9 @@ flocker_records::annotations! {
     RELEASE_PASS: "release-pass/" (Name, StoreId) => Pass, JSON, "the release may be applied again";
     /// The services of a project that a rollback or restore has stopped, and has yet to start.
     RELEASE_HELD: "release-held/" Name => BTreeSet<Name>, JSON, "its services stay stopped";
+    /// The last release of a rollback or restore whose success has reached its user.
+    RELEASE_REPORTED: "release-reported/" Name => ReleaseId, JSON,
+        "the same rollback or restore counts as a repetition";
     RELEASE_UNFINISHED: "release-unfinished/" Name => Option<Unfinished>, JSON,
         "a repeated rollback or restore takes a new restore point";
 }

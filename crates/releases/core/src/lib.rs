@@ -22,6 +22,7 @@ pub mod fates;
 pub mod origins;
 pub mod passes;
 pub mod ran;
+pub mod repetition;
 pub mod restore_points;
 pub mod spec_diff;
 pub mod summary;
@@ -79,9 +80,9 @@ pub struct Release {
     /// The services whose exits [belong to that point](restore_points::exits).
     #[serde(default)]
     pub stops: BTreeSet<ServiceId>,
-    /// The command of a rollback or restore that an agent has finished after its client had lost it.
+    /// Set if it comes with replaced data.
     #[serde(default)]
-    pub resumed: Option<String>,
+    pub attempt: Option<repetition::Attempt>,
     /// A version vector: the newest release of each node that its author knew.
     seen: Vec<ReleaseId>,
     slot: u32,
@@ -168,7 +169,7 @@ impl Release {
             before: Ran::now(view, project),
             point: None,
             stops: BTreeSet::new(),
-            resumed: None,
+            attempt: None,
             seen: seen.into_values().collect(),
             slot: 0,
             parts: 0,

@@ -7,6 +7,7 @@ use flocker_agent::state::operation_records::{self, Subject};
 use flocker_base::{Name, WallTime};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
+use flocker_plan::model::Decode as _;
 use flocker_records::restores::awaits_restore;
 use flocker_releases_core::target::Target;
 use flocker_releases_core::{Cause, Release, held, passes, unfinished};
@@ -47,7 +48,7 @@ fn incomplete(view: &MapView, project: &Name, now: WallTime) -> Option<Finding> 
 fn has_replacing_operation(view: &MapView, project: &Name) -> bool {
     let subject = Subject::Project(project.clone());
     let mut records = operation_records::all(view).into_iter().map(|stored| stored.record);
-    records.any(|record| record.kind.replaces_data() && record.subject == subject)
+    records.any(|record| record.kind.replaces_data() && record.subject.overlaps(&subject))
 }
 
 fn half_rolled_back(view: &MapView, project: &Name) -> Option<Finding> {
@@ -59,26 +60,24 @@ fn half_rolled_back(view: &MapView, project: &Name) -> Option<Finding> {
     Some(Finding::warning(id, text).command(mark.rollback?))
 }
 
-/// The services of a rollback or restore that has failed while it was stopping them.
+/// The services that a rollback or restore has stopped and not started again, unless another finding says how to go on.
 fn left_stopped(view: &MapView, project: &Name) -> Vec<Finding> {
-    let mut names = held(view, project);
-    names.retain(|name| {
-        let service = view.service_named(name).filter(|service| service.stopped);
-        service.is_some_and(|it| !it.volume_id().is_some_and(|id| awaits_restore(view, id)))
-    });
-    // After new data, the members that are held wait for their siblings.
-    if names.is_empty()
-        || unfinished::read(view, project).is_some()
-        || Target::read(view, project).is_some_and(|target| target.body.has_new_data)
-    {
+    if unfinished::read(view, project).is_some_and(|mark| mark.rollback.is_some()) {
         return Vec::new();
     }
     let finding = |name: Name| {
-        let text = format!("service {name} was stopped by a rollback or restore that has failed");
-        Finding::warning(Kind::OperationInterrupted.of_service(&name), text)
-            .command(format!("flocker service start /{name}"))
+        let service = view.service_named(&name).filter(|service| service.stopped)?;
+        if service.volume_id().is_some_and(|id| awaits_restore(view, id)) {
+            return None;
+        }
+        let mut text = format!("a rollback or restore has left service {name} stopped");
+        if service.options().ensemble().is_some() {
+            text.push_str("; start the members with the newest data first");
+        }
+        let found = Finding::warning(Kind::OperationInterrupted.of_service(&name), text);
+        Some(found.command(format!("flocker service start /{name}")))
     };
-    names.into_iter().map(finding).collect()
+    held(view, project).into_iter().filter_map(finding).collect()
 }
 
 fn lost(cx: &Context, view: &MapView, project: &Name) -> Option<Finding> {

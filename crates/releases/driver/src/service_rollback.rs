@@ -27,6 +27,7 @@ use flocker_snapshots::context::SnapshotContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use crate::deployment::replacement;
 use crate::deployment::secret_updates::{self, SecretUpdate};
 use crate::restore_point::set_back::DataPlan;
 use crate::{revisions, rollout, services};
@@ -182,7 +183,8 @@ fn continued(cx: &Context, request: &RollbackRequest) -> Result<(RollbackRequest
         records.filter_map(|stored| Parameters::deserialize(stored.record.parameters).ok());
     let earlier = all.find(|it| it.service == service.id && service.stopped && request.data);
     let to = request.to.or(earlier.as_ref().map(|earlier| earlier.revision));
-    let runs = earlier.map_or(!service.stopped, |earlier| earlier.was_running);
+    let is_held = request.data && replacement::is_held(&cx.map_view(), &service.name);
+    let runs = earlier.map_or(!service.stopped || is_held, |earlier| earlier.was_running);
     Ok((RollbackRequest { service: service.name, to, data: request.data }, runs))
 }
 
@@ -208,6 +210,7 @@ pub async fn run(
         op.step(DATA).await?;
         let done = match Box::pin(replace(cx, &op, plan, was_running, progress)).await {
             Err(error) if op.current_step() == DATA && is_refusal(cx, &wanted.name, &error) => {
+                replacement::unhold(cx, &wanted.name).await.ok();
                 op.end(Err(error)).await
             }
             done => op.end_or_stand(done).await.map_err(|error| {
@@ -251,7 +254,7 @@ pub(crate) async fn resume(cx: &Arc<SnapshotContext>, op: &Operation) -> Result<
         return Ok(());
     };
     if op.current_step() == START {
-        return services::amend(cx, &ServiceSpec { stopped: false, ..service }).await;
+        return start(cx, service).await;
     }
     let request = RollbackRequest { service: service.name, to: Some(revision), data: true };
     let plan = Box::pin(Plan::new(cx, &request)).await?;
@@ -268,6 +271,9 @@ async fn replace(
 ) -> Result<Vec<String>, ApiError> {
     let stopped = plan.wanted(true);
     let secrets = plan.prepare(cx, &stopped).await?;
+    if was_running {
+        replacement::hold_one(cx, &stopped.name).await?;
+    }
     stop_as(cx, &stopped).await?;
     rollout::wait(cx, std::slice::from_ref(&stopped), ROLLBACK_TIMEOUT, progress).await?;
     secrets.write(cx)?;
@@ -276,9 +282,15 @@ async fn replace(
     done.extend(data.warnings.iter().map(|warning| format!("warning: {warning}")));
     if was_running {
         op.step(START).await?;
-        services::amend(cx, &ServiceSpec { stopped: false, ..stopped }).await?;
+        start(cx, stopped).await?;
     }
     Ok(done)
+}
+
+async fn start(cx: &Arc<Context>, service: ServiceSpec) -> Result<(), ApiError> {
+    let started = ServiceSpec { stopped: false, ..service };
+    services::amend(cx, &started).await?;
+    replacement::unhold(cx, &started.name).await
 }
 
 /// A deployment may remove the service meanwhile. "Not found" would tell the user that nothing was rolled back.

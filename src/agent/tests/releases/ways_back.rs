@@ -22,6 +22,7 @@ use crate::api::{
     ProjectRequest, RollbackRequest, ServiceRequest, ServiceState, VolumeRequest,
 };
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
+use crate::manifest::route::rules::Rules;
 use crate::manifest::{SecretSource, SecretValue};
 
 /// Each service has this version, and mounts the volumes after its colon under their names.
@@ -409,6 +410,61 @@ async fn the_data_rollback_of_a_service_waits_for_a_replica_and_can_be_repeated(
     node.api.rollback(request(), mpsc::channel(1).0).await.unwrap();
     assert!(!node.service("db").stopped);
     assert_eq!((version(&cluster, "db"), cluster.files("db", "/data")), ("1".into(), vec![]));
+}
+
+#[tokio::test]
+async fn the_data_rollback_of_a_service_is_not_forgotten_with_its_record() {
+    let cluster = start(2, &["db:data"]).await;
+    let node = &cluster.nodes[0];
+    move_to(&cluster, "db", 0).await;
+    deploy(&cluster, "2", &["db:data"]).await;
+    sleep(Duration::from_secs(10)).await;
+    let request = || RollbackRequest { service: name("db"), to: Some(1), data: true };
+    let cut = async {
+        while !node.service("db").stopped {
+            sleep(Duration::from_millis(1)).await;
+        }
+        cluster.set_liveness(1, Liveness::Live);
+        cluster.cut_off(1);
+    };
+    tokio::join!(node.api.rollback(request(), mpsc::channel(1).0), cut).0.unwrap_err();
+    cluster.heal().await;
+    cluster.master_of(node.volume("data").id).await;
+    release(&cluster, &file("1", &["db:data", "web:"])).await;
+    let problems = node.api.status_report().await.unwrap().problems;
+    let is_named = problems.iter().any(|it| it.entry.text.contains("has left service db stopped"));
+    assert!(is_named, "{problems:?}");
+    node.api.rollback(request(), mpsc::channel(1).0).await.unwrap();
+    assert!(!node.service("db").stopped);
+}
+
+#[tokio::test]
+async fn a_rollback_is_a_repetition_only_until_its_success_has_been_reported() {
+    let cluster = start(1, &["db:data"]).await;
+    let node = &cluster.nodes[0];
+    take_point(&cluster, "first").await.unwrap();
+    let undo = async || roll_back(node, to(Some("first"))).await.unwrap().kept.unwrap();
+    let first = undo().await;
+    assert_eq!([undo().await, undo().await], [first.clone(), first.clone()]);
+    replacement::note_reported(&node.cx, &name("test")).await;
+    assert_ne!(undo().await, first);
+}
+
+#[tokio::test]
+async fn a_failed_update_is_rolled_back_although_route_rules_exceed_the_size_of_the_history() {
+    let cluster = TestCluster::with_containers(1).await;
+    let redirect = |n| json!({"url": format!("http://shop.test/old/{n}"), "redirect": "/new"});
+    let mut file = file("1", &["db:data"]);
+    file["services"]["db"]["x-flocker"] = json!({"routes": Vec::from_iter((0..280).map(redirect))});
+    release(&cluster, &file).await;
+    cluster.settle().await;
+    let rules = cluster.nodes[0].service("db").options().label(Rules::LABEL).unwrap().to_owned();
+    assert!(json!(rules).to_string().len() > 20 << 10, "{}", rules.len());
+    file["services"]["db"]["command"] = json!([NO_SUCH_PROGRAM]);
+    file["services"]["db"]["environment"]["V"] = json!("2");
+    release(&cluster, &file).await;
+    eventually("it is rolled back", async || (version(&cluster, "db") == "1").then_some(())).await;
+    assert_eq!(cluster.nodes[0].service("db").options().label(Rules::LABEL), Some(&*rules));
 }
 
 #[tokio::test]

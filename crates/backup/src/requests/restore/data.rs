@@ -19,6 +19,7 @@ use flocker_records::annotations::{BACKUP_OUTSIDE_POOL, BACKUP_POLICY, BACKUP_RE
 use flocker_records::restores;
 use flocker_releases::deployment::replacement;
 use flocker_releases::lifecycle;
+use flocker_releases::restore_point::replication::{self, CONFIRM_TIMEOUT};
 use flocker_releases::restore_point::set_back::DataPlan;
 use flocker_releases_core::restore_points::{self, RestorePoint};
 use flocker_releases_core::unfinished;
@@ -52,7 +53,7 @@ fn indices(plan: &Plan, action: Action) -> Vec<usize> {
 }
 
 /// The projects that return as a whole, and have data to lose.
-fn replaced_projects(cx: &Context, task: &Task, plan: &Plan) -> BTreeSet<Name> {
+pub(super) fn replaced_projects(cx: &Context, task: &Task, plan: &Plan) -> BTreeSet<Name> {
     let view = cx.map_view();
     let replaced = indices(plan, Action::Replace)
         .into_iter()
@@ -133,9 +134,13 @@ impl Coordinator<'_> {
             catch_up(&cx).await;
         }
         for (index, end) in staged {
+            let volume = plan.volumes[index].id;
+            let master = master(&cx, volume)?;
             plan.report.items[index].kept =
                 self.transfer.links[end].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
-            let late = self.replicate_restored(end, plan.volumes[index].id).await?;
+            // A large volume takes longer than the confirmation waits.
+            self.replicate_restored(end, volume).await?;
+            let late = Box::pin(replication::confirm(&cx, volume, master, CONFIRM_TIMEOUT)).await?;
             unless_stalled(self.user.warn(late)).await;
             Box::pin(self.return_kept_members(&plan.volumes[index])).await?;
         }

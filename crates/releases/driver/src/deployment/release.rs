@@ -23,6 +23,7 @@ use flocker_records::lifecycle::database;
 use flocker_records::updates;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Service, fingerprint};
+use flocker_releases_core::repetition::{self, Attempt};
 use flocker_releases_core::target::{Target, present};
 use flocker_releases_core::unfinished::{self, Unfinished};
 use flocker_releases_core::{
@@ -308,8 +309,10 @@ impl Draft {
             first_attempt: now,
         };
         release.stops = if point.is_some() { self.stops() } else { BTreeSet::new() };
+        let command = op.command();
+        let undo = repetition::first_undo(&view, project, &command, now).or_else(|| point.clone());
+        release.attempt = undo.filter(|_| self.has_new_data).map(|undo| Attempt { command, undo });
         release.point = point;
-        release.resumed = (self.has_new_data && op.is_resumed()).then(|| op.command());
         let mut annotations = Vec::new();
         // Until a service starts, the data stays as it is.
         let is_unfinished =
@@ -367,7 +370,9 @@ fn replace_arrivals(body: &mut Body, view: &MapView, project: &Name) {
     let parent = Target::read(view, project).map(|parent| parent.body.definitions);
     for mut arrived in parent.into_iter().chain([Definitions::read(view, project)]) {
         // A route that is replaced and not wanted would be deleted.
-        arrived.routes.clear();
+        arrived.routes.retain(|_, own| {
+            body.definitions.active_routes().any(|wanted| wanted.spec.key == own.spec.key)
+        });
         body.replaced.extend(arrived.fingerprints());
     }
 }

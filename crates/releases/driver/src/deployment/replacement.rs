@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::error::of_map;
@@ -21,7 +20,7 @@ use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Secret, Service};
 use flocker_releases_core::restore_points::{self, RestorePoint};
 use flocker_releases_core::unfinished::{self, Unfinished};
-use flocker_releases_core::{Cause, held, origins};
+use flocker_releases_core::{Cause, held, origins, repetition};
 use flocker_routes::route_rules;
 use tokio::sync::mpsc;
 
@@ -29,9 +28,6 @@ use super::converge;
 use super::release::{Draft, after_change, record_present};
 use crate::context::ReleaseContext;
 use crate::{lifecycle, restore_point, services};
-
-/// For so long after an agent has finished an interrupted command, the same command counts as its repetition.
-const REPETITION_WINDOW: Duration = Duration::from_secs(3600);
 
 /// A project from a backup, with this cluster's ids.
 pub struct Restored {
@@ -146,7 +142,7 @@ pub async fn keep_undo_point(
     Ok(point)
 }
 
-/// The point that undoes an operation, before it commits. If it repeats one that an agent has finished unseen, that
+/// The point that undoes an operation, before it commits. If it repeats one whose success nobody has seen, that
 /// is the point from before the first, and a warning names the `latest`.
 pub fn undo_point(
     cx: &Context,
@@ -154,19 +150,23 @@ pub fn undo_point(
     (project, latest): (&Name, String),
     warnings: &mut Vec<String>,
 ) -> String {
-    let current = flocker_releases_core::current(&cx.map_view(), project);
-    let repeated = current.filter(|release| {
-        release.resumed == Some(op.command())
-            && cx.clock.wall().saturating_since(release.created) < REPETITION_WINDOW
-    });
-    let Some(first) = repeated.and_then(|release| release.point) else { return latest };
+    let first = repetition::first_undo(&cx.map_view(), project, &op.command(), cx.clock.wall());
+    let Some(first) = first else { return latest };
     let (project, point) = (project.clone(), Some(latest));
     let only_latest = Rollback { project, to: None, point, data: true, is_plan: false }.command();
     warnings.push(format!(
-        "an agent had finished an interrupted attempt at this, and the undo returns to before that; \
+        "an earlier attempt at this had already replaced the data, and the undo returns to before that; \
          to undo only the repetition: {only_latest}"
     ));
     first
+}
+
+/// Records that the user is being told of a success, so that the same command counts as a new one.
+pub async fn note_reported(cx: &Context, project: &Name) {
+    let change = repetition::report(&cx.map_view(), project);
+    if let Err(error) = edits::store(cx, Vec::from_iter(change)).await {
+        tracing::warn!(%project, %error, "cannot record that a rollback or restore was reported");
+    }
 }
 
 /// Removes the mark of [`keep_undo_point`].
@@ -183,6 +183,20 @@ pub(crate) async fn drop_outdated_mark(cx: &Context, project: &Name) -> Result<(
         return Ok(());
     }
     finish(cx, project).await
+}
+
+/// Remembers that the rollback of one service is about to stop it, which outlasts that operation's record.
+pub(crate) async fn hold_one(cx: &Context, service: &Name) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let Subject::Project(project) = Subject::of_service(&view, service) else { return Ok(()) };
+    let mut all = held(&view, &project);
+    all.insert(service.clone());
+    hold(cx, &project, &all).await
+}
+
+/// Whether a rollback or restore has stopped this service, and not an operator.
+pub(crate) fn is_held(view: &MapView, service: &Name) -> bool {
+    matches!(Subject::of_service(view, service), Subject::Project(it) if held(view, &it).contains(service))
 }
 
 /// Forgets that [`stop`] has stopped this service, so that a later stop counts as an operator's.

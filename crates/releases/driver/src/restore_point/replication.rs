@@ -12,6 +12,8 @@ use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{StoreId, VolumeId};
 use tokio::time::{sleep, timeout};
 
+/// How long a way back waits for a replica.
+pub const CONFIRM_TIMEOUT: Duration = Duration::from_secs(300);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use flocker_agent::catalog::browse::{self, Found};
 use flocker_agent::catalog::selector;
@@ -22,8 +21,6 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use super::replication;
-
-const REPLICATE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A plan exists only if all of it could be carried out when it was made.
 #[derive(Default)]
@@ -211,7 +208,7 @@ impl DataPlan {
             self.warnings.extend(changed.warnings);
         }
         let confirm = |(volume, master)| {
-            Box::pin(replication::confirm(cx, volume, master, REPLICATE_TIMEOUT))
+            Box::pin(replication::confirm(cx, volume, master, replication::CONFIRM_TIMEOUT))
         };
         for confirmed in join_all(masters.into_iter().map(confirm)).await {
             self.warnings.extend(confirmed?);

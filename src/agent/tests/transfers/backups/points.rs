@@ -108,6 +108,25 @@ async fn members_that_were_added_since_a_backup_keep_their_data() {
 }
 
 #[tokio::test]
+async fn a_restore_fails_if_no_live_replica_receives_its_data() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    let first = &cluster.nodes[0];
+    if cluster.running("web").await.0.cx.me != first.cx.me {
+        let request =
+            MoveRequest { service: name("web"), to: Destination::Node(first.cx.name.clone()) };
+        first.api.move_service(request, tokio::sync::mpsc::channel(64).0).await.unwrap();
+    }
+    back_up(&cluster, project()).await;
+    fill(&cluster, "later");
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    cluster.set_liveness(1, flocker_gossip::membership::Liveness::Live);
+    cluster.cut_off(1);
+    let asked = Restore { selection: volume("uploads"), ..replace() };
+    let error = restore(&cluster, &asked).await.unwrap_err();
+    assert!(error.message.contains("no replica has received"), "{error}");
+}
+
+#[tokio::test]
 async fn the_code_goes_back_with_the_data_of_a_project() {
     Box::pin(restore_after_a_migration(project())).await;
 }
