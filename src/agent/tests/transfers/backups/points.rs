@@ -114,11 +114,11 @@ async fn a_restore_fails_if_no_live_replica_receives_its_data() {
     if cluster.running("web").await.0.cx.me != first.cx.me {
         let request =
             MoveRequest { service: name("web"), to: Destination::Node(first.cx.name.clone()) };
-        first.api.move_service(request, tokio::sync::mpsc::channel(64).0).await.unwrap();
+        first.api.move_service(request, mpsc::channel(64).0).await.unwrap();
     }
     back_up(&cluster, project()).await;
     fill(&cluster, "later");
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     cluster.set_liveness(1, flocker_gossip::membership::Liveness::Live);
     cluster.cut_off(1);
     let asked = Restore { selection: volume("uploads"), ..replace() };
