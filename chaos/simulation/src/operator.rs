@@ -6,7 +6,7 @@ use std::time::Duration;
 use flocker::api::{Problem, ProblemKind};
 
 use crate::checks::{Check, settled};
-use crate::cluster;
+use crate::cluster::{self, within};
 use crate::history::{Action, Outcome, history};
 use crate::operations::{Command, Report};
 
@@ -16,6 +16,8 @@ const MAX_ATTEMPTS: usize = 3;
 const SHOWN_PROBLEMS: usize = 12;
 /// The time that advice has to show its effect.
 const EFFECT_DELAY: Duration = Duration::from_secs(8);
+/// How long an operator waits for a release before repeating a command.
+const RELEASE_PATIENCE: Duration = Duration::from_secs(15);
 /// The words of commands that only show something.
 const READING: [&str; 11] = [
     "ls",
@@ -100,6 +102,10 @@ pub(crate) fn next_after(command: &Command, report: &Report) -> Option<Command> 
 pub(crate) async fn run_and_follow(command: &Command) -> Report {
     let first = command.attempt().await;
     let Some(next) = next_after(command, &first) else { return first };
+    // It says to repeat the command once the release has been applied.
+    if first.stderr.contains("repeat this then") {
+        within(RELEASE_PATIENCE, settled::is_quiet).await.ok();
+    }
     let second = obey(next).await;
     let mut history = history();
     let (from, to) = (history.actions[first.number].began, history.actions[second.number].ended);

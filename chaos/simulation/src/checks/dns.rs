@@ -39,6 +39,8 @@ pub(crate) fn tick() {
 pub(crate) fn on_update(node: usize, addresses: &str) {
     let text = format!("n{} points the name to [{addresses}]", node + 1);
     history().note("", &text);
+    // A partition may have ended since the last tick.
+    tick();
     let is_cut_off = locked(&CONNECTED).get(node).is_some_and(|last| *last + IN_FLIGHT < now());
     let has_removed_others = node == cluster::first().index
         && history().actions.iter().any(|action| {
