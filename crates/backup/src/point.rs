@@ -96,9 +96,17 @@ pub async fn take(
     volumes: &[VolumeId],
     by: &str,
 ) -> Result<BTreeMap<VolumeId, Upload>, ApiError> {
-    let before = origin(cx, settings, project);
-    let point = Box::pin(restore_point::take(cx, project, volumes, Cause::Backup, by)).await?;
-    let has_changed = origin(cx, settings, project).services_digest != before.services_digest;
+    let attempt = async || {
+        let before = origin(cx, settings, project);
+        let point = Box::pin(restore_point::take(cx, project, volumes, Cause::Backup, by)).await?;
+        let has_changed = origin(cx, settings, project).services_digest != before.services_digest;
+        Ok::<_, ApiError>((before, point, has_changed))
+    };
+    // A node that was cut off learns of a release only as it reaches the masters.
+    let (before, point, has_changed) = match attempt().await? {
+        (.., true) => attempt().await?,
+        consistent => consistent,
+    };
     let changed = has_changed.then(|| "its services were changed at the same time".to_owned());
     let mut uploads = BTreeMap::new();
     for volume in volumes {
