@@ -10,6 +10,8 @@ use super::POOL_MIN_BYTES;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+/// The pool grows before it has less free space than this. Servers such as Prometheus preallocate 512 MiB.
+const MIN_FREE: u64 = 576 * MIB;
 /// A smaller change is not worth a commit.
 const MIN_STEP: u64 = 16 * MIB;
 /// The most that one step relocates. The pool cannot grow meanwhile.
@@ -68,7 +70,7 @@ impl Measurement {
     /// The free space that the pool aims for.
     fn headroom(&self, burst: u64) -> u64 {
         let share = if self.disk.is_memory { 0 } else { self.disk.total / 10 };
-        let least = share.clamp(512 * MIB, 8 * GIB);
+        let least = share.clamp(MIN_FREE + 64 * MIB, 8 * GIB);
         // Some databases refuse writes on a file system that is 85% full.
         let wanted = least.max(self.used() / 2) + 4 * burst;
         let unused = (self.backed + self.disk.spare()).saturating_sub(self.used());
@@ -132,7 +134,7 @@ impl Sizing {
         }
         let headroom = pool.headroom(self.burst(now, pool.used()));
         let wanted = pool.size_for(headroom);
-        if pool.size < pool.size_for(headroom / 4 * 3) {
+        if pool.size < pool.size_for((headroom / 4 * 3).max(MIN_FREE)) {
             self.surplus_since = None;
             let size = wanted.min(pool.ceiling()) / MIB * MIB;
             return (size >= pool.size + MIN_STEP).then_some(Step::Grow(size));
@@ -227,6 +229,13 @@ mod tests {
         ] {
             assert_eq!(first_step(pool), size.map(|size| Step::Grow(size * MIB)), "{pool:?}");
         }
+    }
+
+    #[test]
+    fn a_pool_with_the_least_headroom_keeps_room_for_a_preallocation() {
+        let mut small = pool(1000, 440, 14_000);
+        small.disk.is_memory = true;
+        assert_eq!(first_step(small), Some(Step::Grow(1080 * MIB)));
     }
 
     #[test]
