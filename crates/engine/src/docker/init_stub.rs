@@ -70,6 +70,14 @@ fn in_memory() -> io::Result<PathBuf> {
     Ok(directory.join(&blake3::hash(PROGRAM).to_hex()[..16]))
 }
 
+/// The command that [`insert`] has put behind the stub.
+pub(super) fn wrapped_command(config: &ContainerConfig) -> Option<&[String]> {
+    config
+        .cmd
+        .as_deref()
+        .filter(|_| config.entrypoint.iter().flatten().next().is_some_and(|it| it == PLACE))
+}
+
 /// Makes the stub the entrypoint, followed by `argument` and the command that Docker would have run.
 pub(super) fn insert(
     body: &mut ContainerCreateBody,

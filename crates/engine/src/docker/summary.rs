@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use bollard::Docker as Client;
-use bollard::query_parameters::{KillContainerOptions, ListContainersOptions};
+use bollard::query_parameters::{
+    InspectContainerOptions, KillContainerOptions, ListContainersOptions,
+};
 use serde_json::json;
 
 use super::attach::Console;
-use super::{Place, exec, no_docker, words};
+use super::{Place, exec, init_stub, no_docker, words};
 use crate::exec::{Attached, Output, Session};
 
 const TIMEOUT_SECONDS: u64 = 10;
@@ -37,7 +39,7 @@ async fn describe(client: &Client, id: String) -> Result<String, bollard::errors
     let summary = json!({
         "id": listed.id,
         "name": listed.names.iter().flatten().next().map(|name| name.trim_start_matches('/')),
-        "command": listed.command,
+        "command": own_command(client, listed.id.as_deref()).await.or(listed.command),
         "labels": listed.labels,
         "image": listed.image_id,
         "image_bytes": image.size,
@@ -45,4 +47,17 @@ async fn describe(client: &Client, id: String) -> Result<String, bollard::errors
         "architecture": image.architecture,
     });
     Ok(summary.to_string())
+}
+
+/// The command that Docker would list without the stub in front of it. `None` if there is no stub.
+async fn own_command(client: &Client, id: Option<&str>) -> Option<String> {
+    let config =
+        client.inspect_container(id?, None::<InspectContainerOptions>).await.ok()?.config?;
+    let quoted = |(index, word): (usize, &String)| {
+        if index > 0 && word.contains(' ') { format!("'{word}'") } else { word.clone() }
+    };
+    Some(
+        Vec::from_iter(init_stub::wrapped_command(&config)?.iter().enumerate().map(quoted))
+            .join(" "),
+    )
 }

@@ -1,7 +1,7 @@
 //! The merged files in Compose's canonical form: long syntax, defaults and typed values. It validates little, so
 //! that a project can be listed and stopped although it could not be deployed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
@@ -129,7 +129,7 @@ fn service(node: &Node) -> Map<String, Value> {
             "command" | "entrypoint" => {
                 container::words_or_none(node, "").map_or(value, Value::from)
             }
-            "ports" => items.flat_map(ports::canonical).collect(),
+            "ports" => distinct_ports(items.flat_map(ports::canonical)),
             "volumes" => items.map(mount).collect(),
             "secrets" | "configs" => items.map(|item| reference(item, key)).collect(),
             "depends_on" => {
@@ -159,6 +159,21 @@ fn service(node: &Node) -> Map<String, Value> {
         fields.entry("networks").or_insert_with(|| json!({"default": null}));
     }
     fields
+}
+
+/// As in Compose, a port takes the place of an earlier one with the same address, numbers and protocol.
+fn distinct_ports(ports: impl Iterator<Item = Value>) -> Value {
+    let (mut distinct, mut places) = (Vec::new(), HashMap::new());
+    for port in ports {
+        let address = port["host_ip"].as_str().unwrap_or("0.0.0.0");
+        let key =
+            format!("{address} {} {} {}", port["published"], port["target"], port["protocol"]);
+        match *places.entry(key).or_insert(distinct.len()) {
+            place if place < distinct.len() => distinct[place] = port,
+            _ => distinct.push(port),
+        }
+    }
+    distinct.into()
 }
 
 fn reference(item: &Node, section: &str) -> Value {
@@ -220,6 +235,27 @@ mod tests {
             "name: a\nservices: {db: {image: a, volumes: ['./data:/a', 'b:/b']}}\nvolumes: {b: }",
         );
         assert_eq!(load(&canonical(&options, true).unwrap().document.to_string()), written);
+    }
+
+    #[test]
+    fn a_port_that_two_files_give_is_listed_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let long = "{target: 443, published: 8443, protocol: tcp}";
+        let ports =
+            [("a.yaml", format!("{long}, '80:80'")), ("b.yaml", format!("{long}, '8443:443/udp'"))];
+        let files = ports.map(|(name, ports)| {
+            let path = directory.path().join(name);
+            let text = format!("name: a\nservices: {{web: {{image: a, ports: [{ports}]}}}}");
+            flocker_base::durable::write_plain(&path, text.as_bytes(), 0o600).unwrap();
+            path
+        });
+        let options = Options { files: files.into(), ..Options::default() };
+        let document = canonical(&options, true).unwrap().document;
+        let ports = document["services"]["web"]["ports"].as_array().unwrap().iter();
+        let listed = Vec::from_iter(
+            ports.map(|it| format!("{}/{}", it["target"], it["protocol"].as_str().unwrap())),
+        );
+        assert_eq!(listed, ["443/tcp", "80/tcp", "443/udp"]);
     }
 
     #[test]
