@@ -24,3 +24,18 @@ async fn a_peer_finds_the_volumes_of_an_image_that_this_node_cannot_get() {
     cluster.up("services: {db: {image: 'db:volume'}}").await;
     assert!(cluster.nodes[0].service("db").volume.is_some());
 }
+
+#[tokio::test]
+async fn a_demanded_pull_that_fails_refuses_the_deployment_although_the_image_is_there() {
+    let mut cluster = TestCluster::with_containers(1).await;
+    cluster.up("services: {web: {image: web}}").await;
+    let before = cluster.nodes[0].service("web");
+    cluster.override_docker(0, |head| head.contains("/images/create").then_some((500, "{}")));
+    let demanding = "services: {web: {image: web, pull_policy: always, environment: [A=1]}}";
+    let error = cluster.try_up(demanding).await.expect_err("refused");
+    assert!(
+        error.message.starts_with("service web: ") && error.message.contains("pull"),
+        "{error}"
+    );
+    assert_eq!(cluster.nodes[0].service("web"), before);
+}

@@ -113,7 +113,7 @@ impl Fetches {
 }
 
 /// Refuses a deployment that would create a service without its image, whose volumes are then unknown.
-/// An update to such an image is rolled back instead. The deployment has the cluster's names.
+/// An update to such an image is rolled back instead. It also refuses if a demanded pull has failed. The deployment has the cluster's names.
 pub async fn require(
     cx: &Context,
     deployment: &Deployment,
@@ -128,10 +128,19 @@ pub async fn require(
     }
     let view = cx.map_view();
     for draft in &deployment.services {
-        if let Some(Err(why)) =
-            draft.engine.container().and_then(|container| images.get(&container.image))
-            && view.services().all(|service| *unit(&service.spec) != draft.name)
-        {
+        let Some(container) = draft.engine.container() else { continue };
+        let is_new = || view.services().all(|service| *unit(&service.spec) != draft.name);
+        let failure = match images.get(&container.image) {
+            Some(Ok(layout)) => layout
+                .pull_error
+                .as_ref()
+                .map(|why| format!("cannot pull '{}': {why}", container.image)),
+            Some(Err(why)) if container.options.pull_policy == PullPolicy::Always || is_new() => {
+                Some(why.clone())
+            }
+            _ => None,
+        };
+        if let Some(why) = failure {
             return Err(ApiError::new(
                 ErrorCode::CannotPlace,
                 format!("service {}: {why}", draft.name),

@@ -298,14 +298,10 @@ async fn deploy_prepared(
 ) -> Result<ProjectReply, ApiError> {
     converge::before_release(cx, &request.project.name).await;
     let mut reply = Box::pin(deploy_with(cx, Some(op), &mut request, origin, images)).await?;
-    if let ProjectOutcome::Deployed(reply) = &mut reply.outcome {
-        if request.keep_logins {
-            reply.changes.extend(registry_logins::keep(cx, &request.logins).map_err(after_change)?);
-        }
-        reply.warnings.extend(images.iter().filter_map(|(image, layout)| {
-            let why = layout.as_ref().ok()?.pull_error.as_ref()?;
-            Some(format!("image {image} could not be pulled, so an older one may be used: {why}"))
-        }));
+    if let ProjectOutcome::Deployed(reply) = &mut reply.outcome
+        && request.keep_logins
+    {
+        reply.changes.extend(registry_logins::keep(cx, &request.logins).map_err(after_change)?);
     }
     Ok(reply)
 }
