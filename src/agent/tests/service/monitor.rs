@@ -1,5 +1,6 @@
 //! Health, dependencies and singletons, on nodes whose containers are fakes.
 
+use flocker_agent::service::stateless::singleton;
 use flocker_records::instance::{Condition, Health};
 
 use crate::agent::wiring::testing::{DATABASE, TestCluster, eventually, name};
@@ -191,4 +192,14 @@ async fn what_delayed_an_earlier_start_is_not_reported_for_a_new_instance() {
         .up(&format!("services: {{web: {{{}}}}}", web.replace("replicas: 1", "replicas: 2")))
         .await;
     eventually("it is not reported", async || (!is_reported().await).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_service_with_only_a_udp_port_is_no_worker() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up("services: {dns: {image: dns, ports: ['53:53/udp']}, beat: {image: beat}}").await;
+    let node = &cluster.nodes[0];
+    let is_singleton =
+        |service| singleton::is_singleton(&node.cx.map_view(), &node.service(service));
+    assert_eq!(["dns", "beat"].map(is_singleton), [false, true]);
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::instance::limits::SINGLETON_GRACE;
+use flocker_records::view::networks_of;
 use flocker_records::{lifecycle, updates};
 
 /// Whether this is a single container that is updated stop-first, and to which nothing connects.
@@ -15,6 +16,7 @@ pub fn is_singleton(view: &MapView, service: &ServiceSpec) -> bool {
         && !service.options().global
         && updates::policy(view, service.id).stop_first
         && lifecycle::listens(view, service) != Some(true)
+        && networks_of(view).published().all(|(_, own, _)| own.id != service.id)
 }
 
 /// Another node of the cluster.
