@@ -11,6 +11,7 @@ use flocker_base::log_limit::LogLimit;
 use flocker_base::sync::locked;
 use flocker_base::{Clock, Protocol, ServiceId, StoreId};
 use rustls::ServerConfig;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -33,6 +34,8 @@ use crate::service::barrier::Barrier;
 use crate::service::continuity::Continuity;
 use crate::service::gate::core::Limits;
 use crate::service::gate::{Gate, Probe};
+use crate::service::held_ports::HeldPorts;
+use crate::service::requests::RequestLine;
 use crate::service::stats::{Counts, RouteStats};
 use crate::upstream::dial::Dial;
 use crate::upstream::pool::{Pool, PoolContext, Route, Target};
@@ -122,6 +125,9 @@ pub(crate) struct Shared {
     pub(crate) workers: Workers,
     pub(crate) continuity: Continuity,
     pub(crate) passwords: Passwords,
+    pub(crate) held_ports: Arc<HeldPorts>,
+    /// A service has answered a request for the second time.
+    pub(crate) answered: Notify,
     /// The port of the HTTP listener, once there is one.
     pub(crate) http_port: OnceLock<u16>,
     /// The port of the TLS listener, once there is one.
@@ -200,6 +206,8 @@ impl Shared {
             tls_port: OnceLock::new(),
             default_routes: ArcSwap::default(),
             publishers: ArcSwap::default(),
+            held_ports: Arc::default(),
+            answered: Notify::new(),
             acme_hosts: ArcSwap::default(),
             distant: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
@@ -255,6 +263,19 @@ impl Shared {
             .find(applies)
             .copied()
             .filter(|route| !self.is_restricted(route.service))
+    }
+
+    /// Samples the response to a request.
+    pub(crate) fn note_response(
+        &self,
+        service: &Service,
+        port: Option<u16>,
+        status: u16,
+        line: impl FnOnce() -> RequestLine,
+    ) {
+        if service.answered.note(port, status, line) {
+            self.answered.notify_one();
+        }
     }
 
     pub(crate) fn publisher(&self, service: ServiceId) -> Option<Publisher> {

@@ -75,8 +75,10 @@ cfg_if::cfg_if! {
         pub use routing::http_route::{HttpRoute, Redirect};
         pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, Publisher, RouteTable};
         pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
+        pub use service::answered::Answered;
         pub use service::barrier::Returning;
         pub use service::continuity::{History, SessionPolicy};
+        pub use service::held_ports::PortHold;
         pub use service::settle::Settled;
         pub use service::stats::RouteStats;
         pub use service::{Drained, ServiceStats, Unfinished};

@@ -21,9 +21,11 @@ use crate::protocol::session::monitor::{DRAIN_INTERVAL, Monitor, WAIT_INTERVAL};
 use crate::routing::http_route::HttpRoute;
 use crate::routing::table::{AcmeHost, DefaultRoute, Place, Publisher, RouteTable, pattern_key};
 use crate::service::activity::{ConnectionStatus, Work};
+use crate::service::answered::Answered;
 use crate::service::barrier::Returning;
 use crate::service::continuity::{History, SessionPolicy};
 use crate::service::drain::Terms;
+use crate::service::held_ports::PortHold;
 use crate::service::settle::Settled;
 use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
@@ -197,6 +199,29 @@ impl Proxy {
     /// Holds the requests that come for a service from now on, until [`Proxy::release`].
     pub fn hold(&self, service: ServiceId) {
         self.shared.remembered(service).gate.hold();
+    }
+
+    /// Holds new TCP connections to this port of a local instance until the result is dropped, each for at most as
+    /// long as a request is held. The instance's other ports serve meanwhile.
+    #[must_use]
+    pub fn hold_port(&self, address: SocketAddr) -> PortHold {
+        self.shared.held_ports.hold(address)
+    }
+
+    /// A sample of the HTTP requests that a service has answered with success more than once, the most frequent first.
+    #[must_use]
+    pub fn answered(&self, service: ServiceId) -> Vec<Answered> {
+        self.shared.service(service).map(|it| it.answered.repeated()).unwrap_or_default()
+    }
+
+    /// Waits until [`Proxy::answered`] has grown for some service. It is for one caller. Cancel safe.
+    pub async fn answered_changed(&self) {
+        self.shared.answered.notified().await;
+    }
+
+    /// Begins a new sample for [`Proxy::answered`].
+    pub fn reset_answered(&self, service: ServiceId) {
+        self.shared.service(service).inspect(|it| it.answered.reset());
     }
 
     /// Waits until no request of the service is in flight and its tunnels have ended, each between two parts of its

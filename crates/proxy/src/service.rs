@@ -17,12 +17,14 @@ use self::gate::Gate;
 use crate::routing::table::Place;
 
 pub(crate) mod activity;
+pub(crate) mod answered;
 pub(crate) mod balancer;
 pub(crate) mod barrier;
 pub(crate) mod continuity;
 pub(crate) mod drain;
 pub(crate) mod encrypted;
 pub(crate) mod gate;
+pub(crate) mod held_ports;
 pub(crate) mod mysql_greeting;
 pub(crate) mod orders;
 pub(crate) mod pattern;
@@ -93,6 +95,7 @@ pub(crate) struct Service {
     pub(crate) mysql: mysql_greeting::GreetingCache,
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) activities: activity::Activities,
+    pub(crate) answered: answered::Sampler,
     barrier: ArcSwapOption<barrier::Barrier>,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
@@ -169,6 +172,7 @@ impl Service {
             mysql: mysql_greeting::GreetingCache::default(),
             sessions: Arc::default(),
             activities: activity::Activities::default(),
+            answered: answered::Sampler::default(),
             barrier: ArcSwapOption::empty(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),

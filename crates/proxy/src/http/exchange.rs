@@ -1,7 +1,7 @@
 //! Carries one request through the gate to an endpoint. It retries, there or at the next endpoint,
 //! only if the upstream cannot have acted on the request.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +59,8 @@ pub(crate) struct Exchange<'a> {
     pub(crate) expects_continue: bool,
     /// A container has just refused the port that the client asked for.
     is_port_closed: bool,
+    /// The address of that port, if its container has yet to serve there.
+    held_port: Option<SocketAddr>,
     /// The node that a peer has just named as the service's new one.
     moved_to: Option<StoreId>,
 }
@@ -100,6 +102,7 @@ impl<'a> Exchange<'a> {
             is_checked: false,
             expects_continue: false,
             is_port_closed: false,
+            held_port: None,
             moved_to: None,
         }
     }
@@ -133,11 +136,14 @@ impl<'a> Exchange<'a> {
         let mut retries = 0;
         loop {
             if self.follow_redirect(&mut pass, &tried) || pass.turn(from_peer, &tried) {
-                pass.work = (self.wants != Wants::Plain).then(|| {
-                    self.service.activities.requests.enter(self.client, line_of(&request))
-                });
+                let line = (self.wants != Wants::Plain).then(|| line_of(&request));
+                pass.work = line.map(|it| self.service.activities.requests.enter(self.client, it));
                 let (back, spent) = match self.attempt(request, pass).await? {
                     Attempt::Done(mut response) => {
+                        if let Some(line) = line.filter(|_| self.wants == Wants::Answer) {
+                            let status = response.status().as_u16();
+                            self.session.shared.note_response(&self.service, None, status, || line);
+                        }
                         if is_get && has_events(response.headers()) {
                             response.body_mut().follow_events();
                         } else if self.wants == Wants::Call {
@@ -150,6 +156,11 @@ impl<'a> Exchange<'a> {
                 self.session.context.watch.enter(Phase::Held);
                 tried.push(spent.route().place());
                 (request, pass) = (back, spent);
+                continue;
+            }
+            if let Some(address) = self.held_port.take() {
+                tried.clear();
+                pass = Box::pin(self.await_port(pass, address)).await?;
                 continue;
             }
             if from_peer && pass.is_shared() {

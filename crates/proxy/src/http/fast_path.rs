@@ -38,7 +38,6 @@ use crate::routing::table::Place;
 use crate::service::Service;
 use crate::service::gate::{Entry, Pass};
 use crate::service::pattern::Pattern;
-use crate::service::requests::RequestLine;
 use crate::upstream::pool::{Bare, Route};
 
 /// What is read at once.
@@ -159,6 +158,7 @@ impl<S: Wire> Line<'_, S> {
                     (sent.pass.work, sent.events) =
                         (None, Some(Box::new(EventStream::new(&service))));
                 }
+                self.session.shared.note_response(&service, None, told.status, || asked.line());
                 let now = note(told.status);
                 self.pass_on(sent, told, &came, &service, now).await
             }
@@ -215,12 +215,8 @@ impl<S: Wire> Line<'_, S> {
         now: BootTime,
     ) -> Result<Sent, Trouble> {
         let (session, from_peer) = (self.session, self.session.origin.is_peer());
-        let line = || {
-            let mut words = asked.lines.split(|byte| *byte == b' ');
-            RequestLine::new(words.next().unwrap_or_default(), words.next().unwrap_or_default())
-        };
         if from_peer && service.is_shared() && !service.gate.serves_here()
-            || service.activities.held(|| Some(Pattern::of(line().as_bytes()))).is_some()
+            || service.activities.held(|| Some(Pattern::of(asked.line().as_bytes()))).is_some()
         {
             return Err(Trouble::Unsent(None));
         }
@@ -229,7 +225,7 @@ impl<S: Wire> Line<'_, S> {
             let mut lines = asked.lines.rsplit(|byte| *byte == b'\n');
             lines.find_map(|line| line.strip_prefix(b"x-forwarded-for:"))
         });
-        pass.work = Some(service.activities.requests.enter(client, line()));
+        pass.work = Some(service.activities.requests.enter(client, asked.line()));
         let unsent = Trouble::Unsent(pass.since());
         if !pass.turn(from_peer, &[]) {
             return Err(unsent);

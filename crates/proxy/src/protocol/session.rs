@@ -341,8 +341,7 @@ impl Connection<'_> {
             && (history_of(&server).is_some() || routes.is_some() && self.shared.has_hosts())
             && http::is_request(from_client)
         {
-            let mut session =
-                http::Http::new(&server, self.service.is_side_port(self.port), routes);
+            let mut session = http::Http::new(&server, &self, routes);
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else {
             if from_server.is_empty() && redis::is_inline_command(from_client, port) {

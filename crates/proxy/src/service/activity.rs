@@ -25,6 +25,8 @@ pub use super::status::{ConnectionKind, ConnectionStatus, Obstacle};
 use super::transfer::Meter;
 use crate::io::framed;
 
+/// A connection of up to this age counts as work in progress, such as a small `git push` over SSH.
+const SHORT_WORK: Duration = Duration::from_secs(5);
 /// How an SSH server begins.
 pub(crate) const SSH_GREETING: &[u8] = b"SSH-2.0-";
 
@@ -59,6 +61,7 @@ pub(crate) struct Activities {
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     client: Option<IpAddr>,
+    opened: Option<Instant>,
     status: AtomicU8,
     state: Mutex<State>,
     /// The [`PatternFilter`] of the requests that must not be sent on this connection, because a move may hold them.
@@ -118,7 +121,8 @@ impl Activities {
         cut: CancellationToken,
     ) -> Arc<Activity> {
         let tally = Arc::clone(&self.tally);
-        let activity = Arc::new(Activity { client, cut, tally, ..Activity::default() });
+        let opened = Some(Instant::now());
+        let activity = Arc::new(Activity { client, opened, cut, tally, ..Activity::default() });
         let mut all = locked(&self.connections);
         // Under the lock, so that a hold that begins now either is seen here or finds the connection.
         activity.held_filter.store(self.held_filter().0, Relaxed);
@@ -329,6 +333,14 @@ impl Activity {
         !self.takes_orders()
             && self.encrypted.protocol().is_none()
             && (self.is_mid_work.load(Relaxed) || self.busy_since(Instant::now()).is_some())
+    }
+
+    /// Whether it has just begun, in a protocol that does not say when its work is done. It may end by itself.
+    pub(super) fn may_be_short_work(&self) -> bool {
+        self.opened.is_some_and(|opened| opened.elapsed() < SHORT_WORK)
+            && self.answer().stage == Stage::Unfollowed
+            && self.is_opaque()
+            && self.encrypted.protocol().is_none()
     }
 
     pub(super) fn as_work(&self, age: Duration) -> Work {

@@ -97,11 +97,13 @@ impl Service {
             if left != Unfinished::default() {
                 return (Drained::default(), left);
             }
+            self.await_short_work(until).await;
             until = until.max(Instant::now() + terms.deadline.min(CLOSING));
             closed = self.count_closed();
             self.activities.live().iter().for_each(|it| it.encrypted.shut());
         } else {
             encrypted_cut = self.stop_encrypted(until).await;
+            self.await_short_work(until).await;
             until = until.max(Instant::now() + terms.deadline.min(FORCED_CLOSING));
         }
         let streams_before = self.streams_ended();
@@ -175,6 +177,16 @@ impl Service {
         })
         .await;
         left
+    }
+
+    /// Lets the connections that have just begun end by themselves. One that does not is no reason to refuse a drain.
+    async fn await_short_work(&self, until: Instant) {
+        let mut new: Vec<_> = self.activities.live().iter().map(Arc::downgrade).collect();
+        until_none(until, || {
+            new.retain(|connection| connection.upgrade().is_some_and(|it| it.may_be_short_work()));
+            new.len()
+        })
+        .await;
     }
 
     /// Gives encrypted transactions until the deadline of a forced drain, and returns how many it then cuts. A

@@ -30,7 +30,7 @@ const SILENCE: Duration = Duration::from_millis(20);
 /// Who is never silent may ask nothing more after this.
 const TALKATIVE: Duration = Duration::from_millis(200);
 /// Who has asked may wait for the answer's end for so long, where nobody knows whether it was a question.
-pub(crate) const UNANSWERED: Duration = Duration::from_secs(3);
+pub(crate) const UNANSWERED: Duration = Duration::from_secs(4);
 /// Who has logged in has so long for the first question, which may come from another continent.
 pub(crate) const FIRST_QUESTION: Duration = Duration::from_millis(500);
 /// How often it is looked whether a client that was not listened to is needed after all.

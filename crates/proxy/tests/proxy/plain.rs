@@ -435,3 +435,47 @@ async fn a_link_reaches_any_port_of_an_instance_with_its_own_address() {
         greeted(node.open_link_to_port(&mesh, address.port()).await).await;
     }
 }
+
+#[tokio::test]
+async fn a_held_port_delays_its_own_connections_and_no_drain() {
+    let mesh = Mesh::new();
+    let (main, second, nodes) = (backend(&mesh).await, backend(&mesh).await, pair(&mesh).await);
+    let (table, host) = (routes(Place::Local { address: main, epoch: epoch(2) }), &nodes[0].proxy);
+    host.set_routes(&RouteTable { apart: [SERVICE].into(), ..table });
+    let hold = host.hold_port(second);
+    let mut waiting = Vec::new();
+    for node in &nodes {
+        let link = node.open_link_to_port(&mesh, second.port()).await;
+        let mut client = TcpStream::connect(link).await.expect("connect");
+        greeted(node.open_link_to_port(&mesh, main.port()).await).await;
+        let early = tokio::time::timeout(Duration::from_millis(100), client.read_u8()).await;
+        assert!(early.is_err(), "{early:?}");
+        waiting.push(client);
+    }
+    host.hold(SERVICE);
+    assert_eq!(host.drain(SERVICE, PATIENCE).await.in_flight_left, 0);
+    host.release(SERVICE);
+    drop(hold);
+    for mut client in waiting {
+        assert_eq!(client.read_u8().await.expect("a greeting"), b'h');
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_has_just_begun_may_finish_although_it_is_silent() {
+    let mesh = Mesh::new();
+    let [there, here] = pair(&mesh).await;
+    for node in [&there, &here] {
+        let mut client = greeted(node.open_port(&mesh).await).await;
+        there.proxy.hold(SERVICE);
+        let working = async {
+            tokio::time::sleep(Duration::from_millis(1500)).await;
+            client.write_all(b"push").await.expect("the connection stands");
+            client.shutdown().await.expect("shut down");
+            read_for(&mut client, PATIENCE).await
+        };
+        let (drained, answer) = tokio::join!(there.proxy.drain(SERVICE, PATIENCE), working);
+        assert_eq!((drained.tunnels_cut, answer.as_str()), (0, "PUSHbye"));
+        there.proxy.release(SERVICE);
+    }
+}

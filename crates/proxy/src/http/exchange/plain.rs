@@ -1,6 +1,7 @@
 //! The last hop of a connection that is not HTTP: to a port of a local instance.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +40,13 @@ impl Exchange<'_> {
         let undeclared =
             wanted.filter(|port| declared.is_none() && self.service.is_apart() && !is_main(*port));
         let port = declared.or(undeclared);
+        if let (Place::Local { address, .. }, Some(port)) = (pass.route().place(), port) {
+            let address = SocketAddr::new(address.ip(), port);
+            if self.session.shared.held_ports.has(address) {
+                self.held_port = Some(address);
+                return Ok(Attempt::Again(request, pass));
+            }
+        }
         let round = number(request.headers(), ORDERS);
         let barrier = self.session.shared.barrier(&self.service);
         if let Some(barrier) = barrier.as_ref().filter(|it| round != Some(it.round().into())) {
@@ -118,6 +126,22 @@ impl Exchange<'_> {
             return Err(self.closed_port());
         }
         tokio::time::sleep(CLOSED_PORT_PAUSE).await;
+        self.service.gate.enter(self.weight, self.since).await.map_err(|why| self.refused(why))
+    }
+
+    /// Waits outside the gate, so that no drain waits for this connection, and then passes the gate again.
+    pub(super) async fn await_port(
+        &mut self,
+        spent: Pass,
+        address: SocketAddr,
+    ) -> Result<Pass, ErrorResponse> {
+        let shared = &self.session.shared;
+        let now = shared.context.clock.boot();
+        let since = *self.since.insert(self.since.or(spent.since()).unwrap_or(now));
+        drop(spent);
+        let left = shared.config.max_hold.saturating_sub(now.saturating_since(since));
+        let released = tokio::time::timeout(left, shared.held_ports.until_released(address)).await;
+        released.map_err(|_late| self.closed_port())?;
         self.service.gate.enter(self.weight, self.since).await.map_err(|why| self.refused(why))
     }
 

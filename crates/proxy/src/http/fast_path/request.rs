@@ -7,6 +7,7 @@ use httparse::{Header, Status};
 
 use crate::codec::http_headers::{is_disguised, line};
 use crate::http::rules::overrides_path;
+use crate::service::requests::RequestLine;
 
 /// More than that is unusual.
 const MAX_HEADERS: usize = 64;
@@ -29,6 +30,13 @@ pub(super) struct Asked<'a> {
     /// Its first line and headers as an upstream gets them, without the empty line.
     pub(super) lines: Vec<u8>,
     pub(super) body: &'a [u8],
+}
+
+impl Asked<'_> {
+    pub(super) fn line(&self) -> RequestLine {
+        let mut words = self.lines.split(|byte| *byte == b' ');
+        RequestLine::new(words.next().unwrap_or_default(), words.next().unwrap_or_default())
+    }
 }
 
 /// What becomes of a header.

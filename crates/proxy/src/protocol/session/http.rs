@@ -11,12 +11,13 @@ use async_trait::async_trait;
 use flocker_base::ServiceId;
 use httparse::{EMPTY_HEADER, Header, Status};
 
-use super::Resume;
 use super::relay::{Follower, Phase, Step};
+use super::{Connection, Resume};
 use crate::context::Shared;
 use crate::http::event_stream::{Events, is_event_stream};
 use crate::protocol::{Backend, ClientIo, Side};
 use crate::routing::table::request_host;
+use crate::service::Service;
 use crate::service::activity::{Activity, ConnectionKind};
 use crate::service::pattern::Pattern;
 use crate::service::requests::RequestLine;
@@ -70,6 +71,8 @@ pub(super) struct Http {
     /// Set on the HTTP listener, where a proxy in front may use one connection for many hosts.
     routes: Option<(Arc<Shared>, ServiceId)>,
     is_rerouted: bool,
+    /// Where responses are sampled, and the port that gives them.
+    sampling: Option<(Arc<Shared>, Arc<Service>, Option<u16>)>,
 }
 
 /// Whether a client's first bytes begin with an HTTP/1 request line.
@@ -150,13 +153,14 @@ impl Part {
 impl Http {
     pub(super) fn new(
         server: &Backend,
-        is_side_port: bool,
+        Connection { shared, service, port, .. }: &Connection<'_>,
         routes: Option<(Arc<Shared>, ServiceId)>,
     ) -> Self {
         Self {
             activity: Arc::downgrade(&server.slot.activity),
-            is_side_port,
+            is_side_port: service.is_side_port(*port),
             routes,
+            sampling: Some((Arc::clone(shared), Arc::clone(service), *port)),
             ..Self::default()
         }
     }
@@ -222,6 +226,12 @@ impl Http {
             return Ok(length);
         }
         let method = self.unanswered.pop_front().ok_or(Step::Unfollow)?;
+        // With pipelining, the last request is not the one that is answered.
+        if let Some((shared, service, port)) = &self.sampling
+            && self.unanswered.is_empty()
+        {
+            shared.note_response(service, *port, head.code.unwrap_or_default(), || self.line);
+        }
         if method != Method::Head && !matches!(head.code, Some(204 | 304)) {
             self.response = framing(head.headers)?.unwrap_or(Part::Body(u64::MAX));
         }
