@@ -50,6 +50,7 @@ async fn examine(cx: &Arc<Context>, per_peer: Duration) -> (Status, Diagnosis) {
     let mut examination = Examination::run(cx, per_peer).await;
     let view = cx.map_view();
     let found = &mut examination.found;
+    flocker_agent::volume::rewinds::explain_outages(cx, &view, cx.clock.wall(), found);
     found.extend(conflicts::findings(cx, &view));
     flocker_routes::diagnosis::examine_route_rules(cx, found);
     found.extend(flocker_releases::diagnosis::findings(cx, &view));

@@ -22,6 +22,7 @@ mod plugin;
 mod project;
 mod protocols;
 mod pulls;
+mod readiness;
 mod reboots;
 mod redis;
 mod registry;

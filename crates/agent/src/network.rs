@@ -14,7 +14,7 @@ mod neighbours;
 mod old_nodes;
 pub mod peers;
 mod primaries;
-mod probes;
+pub(crate) mod probes;
 pub mod range;
 
 use crate::context::Context;

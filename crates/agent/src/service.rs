@@ -14,6 +14,7 @@ pub mod pairs;
 pub mod progress;
 pub mod resizing;
 pub mod secrets;
+mod startup;
 pub mod stateless;
 pub mod stats;
 pub mod turns;
@@ -33,6 +34,7 @@ pub fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
         docker_stops::spawn,
         mirrors::spawn,
         progress::spawn,
+        startup::spawn,
         stateless::controller::spawn,
         turns::spawn,
         updates::spawn,

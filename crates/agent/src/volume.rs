@@ -30,6 +30,7 @@ mod queue;
 pub mod reconcile;
 mod repair;
 pub mod replica_gc;
+pub mod rewinds;
 pub mod services;
 mod sole_voter;
 pub mod staging;

@@ -143,6 +143,10 @@ pub fn forecast(found: &Forecast) -> String {
         let all = values::span(last.saturating_add(start));
         let _ = writeln!(text, "  total: about {all}, plus the time to stop");
     }
+    let hold = flocker_proxy::ProxyConfig::default().max_hold.as_secs();
+    if found.start_ms.is_some_and(|start| start / 1000 >= hold) {
+        let _ = writeln!(text, "  warning: requests are held for {hold} s, so some would fail");
+    }
     text
 }
 

@@ -18,6 +18,8 @@ use flocker_model::BundleId;
 
 use crate::bundle;
 
+mod merge;
+
 /// The directory that marks a volume as a group.
 pub const PRIVATE: &str = ".flocker-group";
 /// Holds a plain volume's data while that becomes a member.
@@ -133,7 +135,7 @@ pub enum Seed {
     Current,
     /// The member holds exactly what another bundle put there, or nothing.
     Outdated,
-    /// A service has written to the member, so the bundle must not replace it.
+    /// A service has written to the member, so the bundle must not replace it: see [`Seeded::merge`].
     Modified,
 }
 
@@ -191,6 +193,14 @@ impl Seeded {
         self.mark(&self.marker().1)
     }
 
+    /// Unpacks an archive beside the member.
+    fn unpack(&self, archive: &Path) -> io::Result<PathBuf> {
+        let staging = self.private("staging");
+        remove_entry(&staging)?;
+        bundle::unpack(archive, &staging)?;
+        Ok(staging)
+    }
+
     /// Populates the member from the bundle's archive if it is missing or outdated. No container may have
     /// it mounted.
     ///
@@ -201,16 +211,12 @@ impl Seeded {
         if matches!(state, Seed::Current | Seed::Modified) {
             return Ok(());
         }
-        let staging = self.private("staging");
-        if fs::exists(&staging)? {
-            fs::remove_dir_all(&staging)?;
-        }
-        bundle::unpack(archive, &staging)?;
+        let staging = self.unpack(archive)?;
         let content = bundle::content(&staging);
         if state == Seed::Outdated {
             fs::rename(&member, staging.join("replaced"))?;
         }
-        self.mark(&fingerprint(&content)?)?;
+        self.mark_applied(&merge::Files::read(&content)?)?;
         fs::rename(content, member)?;
         fs::remove_dir_all(staging)
     }

@@ -162,6 +162,8 @@ mappings! {
                 such as {app: /run/secrets/app}; used to resume that user's sessions [the image's \
                 standard variables]"),
             ("drain-timeout", "how long a move waits for long requests before it holds new ones, up to 10m [30s]"),
+            ("restart-on-data-loss", "false: it keeps running when the data of a service in its 'depends_on' goes back \
+                in a failover, a rollback or a restore [true]"),
             ("ssh-key", "secret with the private key (Ed25519, in ssh-keygen's format) for ssh \
                 routes; clients see it as the host key, and the service's authorized_keys must \
                 list it [required for ssh routes]"),

@@ -11,6 +11,8 @@ pub const MAX_REPLICAS: u8 = 7;
 /// Smallest size limit: below it not even an empty database fits.
 pub const MIN_SIZE: u64 = 1024 * 1024;
 
+/// The label of a service that has `restart-on-data-loss: false`.
+pub const RESTART_ON_DATA_LOSS: &str = "org.flocker.restart-on-data-loss";
 /// The label with a service's `fixed-primary`: `true` or `false`.
 pub const FIXED_PRIMARY: &str = "org.flocker.fixed-primary";
 

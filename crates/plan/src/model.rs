@@ -18,7 +18,7 @@ use flocker_documents::isolation::Mark;
 use flocker_manifest::log_directory::LogDirectory;
 use flocker_manifest::mirror::Mirrors;
 use flocker_manifest::naming::Naming;
-use flocker_manifest::policy::FIXED_PRIMARY;
+use flocker_manifest::policy::{FIXED_PRIMARY, RESTART_ON_DATA_LOSS};
 use flocker_manifest::route::rules::Rules;
 use flocker_model::shared::Shared;
 use flocker_model::{
@@ -30,10 +30,11 @@ use serde_json::{Map, Value, json};
 const BEHAVIOUR: &str = "org.flocker.behaviour";
 const BASELINE: &str = "org.flocker.baseline";
 /// The labels that hold settings, and are not the user's.
-pub const LABELS: [&str; 8] = [
+pub const LABELS: [&str; 9] = [
     BEHAVIOUR,
     BASELINE,
     FIXED_PRIMARY,
+    RESTART_ON_DATA_LOSS,
     Mirrors::LABEL,
     Shared::LABEL,
     Rules::LABEL,
@@ -99,6 +100,9 @@ pub trait Decode {
     /// Whether the other members are its read replicas, if its deployment has said so. No hash covers this.
     fn fixed_primary(&self) -> Option<bool>;
 
+    /// Whether it is restarted when the data of a dependency goes back.
+    fn restarts_on_data_loss(&self) -> bool;
+
     /// The database cluster that it is a member of.
     fn ensemble(&self) -> Option<String> {
         self.policy().member_of.filter(|name| !name.is_empty())
@@ -153,6 +157,10 @@ impl Decode for ContainerOptions {
 
     fn fixed_primary(&self) -> Option<bool> {
         self.label(FIXED_PRIMARY)?.parse().ok()
+    }
+
+    fn restarts_on_data_loss(&self) -> bool {
+        self.label(RESTART_ON_DATA_LOSS).is_none()
     }
 
     fn is_one_off_only(&self) -> bool {

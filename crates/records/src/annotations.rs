@@ -2,7 +2,7 @@
 //! value cannot be read. A feature declares its own in the same way. Keys and encodings are stored, and never change.
 
 use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
-use flocker_model::SecretName;
+use flocker_model::{BundleId, SecretName};
 use flocker_network::Range;
 use flocker_plan::deploy::project::history::History;
 pub use flocker_plan::model::Unreadable;
@@ -13,7 +13,8 @@ mod family;
 
 use crate::images::ImageReport;
 use crate::lifecycle::schedule;
-use crate::mirrors;
+use crate::rewinds::Rewind;
+use crate::{mirrors, startup};
 pub use family::{Codec, Family};
 
 /// Declares families of annotations, and a function `unreadable` that lists their damaged values.
@@ -49,6 +50,8 @@ annotations! {
     DOCKER_STOP: "docker-stop/" (ServiceId, StoreId) => u64, TEXT, "the service starts again";
     /// Present once `flocker sync` has carried a file from or to this member.
     EXCHANGED: "exchanged/" (VolumeId, Name) => (), JSON, "deployments still do not send its path";
+    /// Deployed files that were not applied to a member, and some of those that its services have changed too.
+    FILES_KEPT: "files-kept/" (VolumeId, Name) => (BundleId, Vec<String>), JSON, IGNORED;
     /// Each source has its own key, so that the order of two handovers does not depend on clocks.
     HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
         "an interrupted move of the member is not resumed";
@@ -73,6 +76,7 @@ annotations! {
     PROMOTED_REPLICA: "promoted-replica/" ServiceId => bool, TEXT, IGNORED;
     PROJECT: "project/" Name => History, JSON,
         "the project cannot be deployed, because its volumes could be mistaken";
+    REWIND: "rewind/" VolumeId => Rewind, JSON, "the services that depend on the volume are not restarted";
     SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,
         "the job does not run until it is removed and deployed again";
     /// A sealed value, by the number of the last revision that had it.
@@ -82,6 +86,8 @@ annotations! {
     /// What the node lacks of the service's shared storage. Empty if it has all.
     SHARED_STORAGE: "shared-storage/" (ServiceId, StoreId) => String, JSON, IGNORED;
     SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
+    STARTUP: "startup/" ServiceId => startup::Startup, JSON, "it is learnt again";
+    STARTUP_REQUESTS: "startup-requests/" ServiceId => Vec<startup::Request>, JSON, "they are learnt again";
     /// The identity of the Docker daemon that a project was taken over from.
     TAKEN_OVER: "taken-over/" Name => String, TEXT, "Docker Compose's return is not reported";
     /// How often that node was asked to start the service.

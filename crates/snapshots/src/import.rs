@@ -11,6 +11,7 @@ use flocker_agent::context::Context;
 use flocker_agent::service::{gate, pairs};
 use flocker_agent::state::gate::{Intent, Permit};
 use flocker_agent::state::locks::VolumeLock;
+use flocker_agent::volume::rewinds;
 use flocker_agent::volume::{log_directory, services, staging};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Epoch, Name, VolumeId};
@@ -355,6 +356,7 @@ impl Session {
                 };
                 let hint = self.kept.as_ref().map_or_else(|| "import again".to_owned(), back);
                 replaced.await.map_err(|error| error.hint(hint))?;
+                rewinds::note_replacement(&self.cx, self.volume.id).await;
                 self.snapshot().await?;
             }
         }

@@ -115,8 +115,9 @@ pub fn start(cx: &Arc<SnapshotContext>, reset: ResetMembers) -> u64 {
             None => ("remove", "volume.member-removed"),
         };
         let what = format!("{what} {}", listed(&reset.members, &volume.name));
+        let is_rewind = reset.from.is_some();
         let change = |permit| Box::pin(replace(&cx, &volume, reset, permit));
-        let done = Box::pin(while_stopped(&cx, &volume, what, &told, change)).await?;
+        let done = Box::pin(while_stopped(&cx, &volume, what, is_rewind, &told, change)).await?;
         cx.events.add(cx.clock.wall(), kind, volume.name.as_str(), done.text.clone());
         Ok(done)
     })

@@ -10,6 +10,7 @@ use flocker_agent::catalog::selector::format_time;
 use flocker_agent::context::Context;
 use flocker_agent::service::{gate, pairs, updates};
 use flocker_agent::state::gate::{Intent, Permit};
+use flocker_agent::volume::rewinds;
 use flocker_agent::volume::{log_directory, services};
 use flocker_api::{ApiError, ErrorCode, VolumeChanged};
 use flocker_base::VolumeId;
@@ -32,6 +33,7 @@ pub(crate) async fn while_stopped<F: Future<Output = Result<VolumeChanged, ApiEr
     cx: &Arc<Context>,
     volume: &VolumeSpec,
     what: String,
+    is_rewind: bool,
     told: &StepReporter<'_>,
     change: impl FnOnce(Permit) -> F,
 ) -> Result<VolumeChanged, ApiError> {
@@ -66,6 +68,9 @@ pub(crate) async fn while_stopped<F: Future<Output = Result<VolumeChanged, ApiEr
             %error,
             "cannot snapshot the rolled-back volume; its replicas will be updated later"
         );
+    }
+    if done.is_ok() && is_rewind {
+        rewinds::note_replacement(cx, volume.id).await;
     }
     drop(lock);
     cx.wake.for_volume(volume.id);
@@ -107,7 +112,7 @@ pub(crate) async fn rollback(
             format!("volume {name} was rolled back; its previous state is kept as branch {kept}");
         Ok(VolumeChanged { snapshot: Some(head), kept: Some(kept), ..changed(name, text) })
     };
-    let done = while_stopped(cx, volume, format!("roll back {name}"), told, change).await?;
+    let done = while_stopped(cx, volume, format!("roll back {name}"), true, told, change).await?;
     cx.events.add(cx.clock.wall(), "volume.rolled-back", name.as_str(), done.text.clone());
     Ok(done)
 }
@@ -172,7 +177,7 @@ pub async fn path(
     let what = format!("restore {} in {}", tree::shown(&path), volume.name);
     let change = |permit| copy(cx, &volume, from, (path, content), must_stop, permit);
     if must_stop {
-        return while_stopped(cx, &volume, what, told, change).await;
+        return while_stopped(cx, &volume, what, true, told, change).await;
     }
     let (permit, _) = gate::wait(cx, Intent::RestoreFiles, volume.id).await?;
     told.step("restore", "copying files from the snapshot");

@@ -9,8 +9,10 @@ use flocker_agent::context::Context;
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::rpc::Request;
+use flocker_agent::volume::rewinds;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
+use flocker_records::annotations::REWIND;
 use flocker_tasks::spawn_blocking;
 use futures_util::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
@@ -101,7 +103,22 @@ fn changes(
         let old = before.placement(&new.volume).filter(|it| it.holder != new.holder);
         if let Some((old, volume)) = old.zip(now.volume(&new.volume)) {
             let (name, from, to) = (&volume.name, name_of(old.holder), name_of(new.holder));
-            add("volume.master-changed", name, format!("volume {name} moved from {from} to {to}"));
+            let rewind = REWIND.readable(now, &new.volume).filter(|it| it.epoch == new.epoch);
+            let text = if rewind.is_some_and(|it| it.failover.is_some()) {
+                format!("the master of volume {name} changed from {from} to {to}")
+            } else {
+                format!("volume {name} moved from {from} to {to}")
+            };
+            add("volume.master-changed", name, text);
+        }
+    }
+    for (id, rewind) in REWIND.all(now) {
+        let is_new = REWIND.readable(before, &id).is_none_or(|old| old.epoch != rewind.epoch);
+        // To a node that has just joined, every volume is new.
+        if let Some(volume) = before.volume(&id).filter(|_| is_new)
+            && let Some(text) = rewinds::describe(now, id, &rewind, &name_of)
+        {
+            add("volume.failed-over", &volume.name, text);
         }
     }
     events

@@ -216,7 +216,7 @@ async fn answer(cx: &Arc<Features>, from: StoreId, request: Request) -> Result<R
             let early = || ApiError::new(ErrorCode::Busy, "this node is still starting");
             Ok(Reply::Instances(Box::new(report.ok_or_else(early)?)))
         }
-        Request::Standings(services) => Ok(Reply::Standings(rollout::own(cx, &services))),
+        Request::Standings(services) => Ok(Reply::Standings(rollout::own(cx, &services).await)),
         Request::Images { images, tag } => {
             Ok(Reply::Images(image_pins::own(cx, &images, tag).await))
         }

@@ -86,6 +86,7 @@ impl Agent {
         self.spawn("releases", |cx, stop| {
             flocker_releases::deployment::converge::watch(cx.shared(), stop)
         });
+        self.spawn("dependants", |cx, stop| flocker_releases::dependants::watch(cx.shared(), stop));
         self.spawn("pairs", |cx, stop| maintenance::pairs::run(cx.shared(), stop));
         self.spawn("waiting edits", |cx, stop| volume::pending_edits::run(cx.shared(), stop));
         if let Some((address, listener)) = http {

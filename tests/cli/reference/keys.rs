@@ -82,6 +82,7 @@ const MAPPINGS: &[Mapping] = &[
             (Boolean, "carry-sessions: false"),
             (Texts, "password-files: {app: /run/secrets/app}"),
             (Scalar, "drain-timeout: 2m"),
+            (Boolean, "restart-on-data-loss: false"),
             (Text, "ssh-key: key, routes: ['ssh://anna@']"),
         ],
     },

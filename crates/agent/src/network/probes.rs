@@ -1,8 +1,10 @@
 //! Finds out whether a port of a local container is open, and in which state the container is.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use flocker_base::ServiceId;
 use flocker_base::sync::locked;
 use flocker_network::State;
 use flocker_network::admission::{MAX_WAIT, Probe};
@@ -56,5 +58,19 @@ pub(super) fn local(cx: &Context, at: SocketAddrV4) -> Option<Probe> {
     }
     // In this order: a container is marked as stopping before its ports close.
     let is_open = sockets::is_listening(&container.namespace()?, at).ok()?;
-    Some(Probe { is_open, state: state(cx, container) })
+    let is_awaited = locked(&cx.network.awaited_ports).contains(&(container.instance, at.port()));
+    let mut state = state(cx, container);
+    state.is_settled &= !is_awaited;
+    Some(Probe { is_open: is_open && !is_awaited, state })
+}
+
+/// The open TCP ports of a local instance. `None` if its sockets cannot be seen.
+pub(crate) fn listening_ports(cx: &Context, instance: ServiceId) -> Option<BTreeSet<u16>> {
+    let namespace = {
+        let containers = &cx.network.local().containers;
+        let own =
+            containers.iter().find(|it| it.stage == Stage::Active && it.instance == instance)?;
+        own.namespace().filter(|_| own.joined.as_ref().is_some_and(|it| !it.is_sandboxed))?
+    };
+    sockets::listening_ports(&namespace).ok()
 }

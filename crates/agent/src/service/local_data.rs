@@ -12,7 +12,8 @@ use flocker_engine::Instance;
 use flocker_engine::docker::LayerUsage;
 use flocker_gossip::model::RebalanceMode;
 use flocker_records::annotations::{
-    LOCAL_DATA, LOCAL_FILES, PENDING_STOP, START_EMPTY, STARTS, UNHEALTHY,
+    FILES_KEPT, LOCAL_DATA, LOCAL_FILES, PENDING_STOP, REWIND, START_EMPTY, STARTS, STARTUP,
+    STARTUP_REQUESTS, UNHEALTHY,
 };
 use flocker_records::{lifecycle, local_data};
 use flocker_tasks::spawn_blocking;
@@ -147,12 +148,20 @@ pub fn measure(
     found
 }
 
-/// Also removes the annotations of services that no longer exist.
+/// Also removes the annotations of services and volumes that no longer exist.
 pub fn publish(cx: &Context, found: &BTreeMap<String, String>) {
     let view = cx.map_view();
     let mut changes = local_data::updates(&view, found);
     let is_gone = |id: &ServiceId| view.service(id).is_none();
     changes.extend(UNHEALTHY.keys(&view).filter(is_gone).map(|id| UNHEALTHY.remove(&id)));
+    changes.extend(STARTUP.keys(&view).filter(is_gone).map(|id| STARTUP.remove(&id)));
+    changes.extend(
+        STARTUP_REQUESTS.keys(&view).filter(is_gone).map(|id| STARTUP_REQUESTS.remove(&id)),
+    );
+    let rewound = REWIND.keys(&view).filter(|volume| view.is_volume_deleted(volume));
+    changes.extend(rewound.map(|volume| REWIND.remove(&volume)));
+    let kept = FILES_KEPT.keys(&view).filter(|(volume, _)| view.is_volume_deleted(volume));
+    changes.extend(kept.map(|key| FILES_KEPT.remove(&key)));
     let is_obsolete = |(id, node): &(ServiceId, StoreId)| *node == cx.me && is_gone(id);
     changes.extend(STARTS.keys(&view).filter(is_obsolete).map(|key| STARTS.remove(&key)));
     changes

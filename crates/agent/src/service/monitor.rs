@@ -12,6 +12,7 @@ use flocker_records::{lifecycle, updates};
 use flocker_tasks::SpawnBoxed as _;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::startup::Start;
 use crate::context::Context;
 use crate::state;
 
@@ -51,17 +52,20 @@ const fn key(instance: &Instance) -> (ServiceId, u32, BootTime) {
 async fn run(cx: Arc<Context>, instance: Instance) {
     let mut stops = cx.engine.docker_stops();
     let is_stopped = async { stops.wait_for(|all| all.contains(&instance.service)).await.is_ok() };
+    let start = Start::new(&cx, &instance);
+    let ports = start.hold_ports();
     tokio::select! {
         biased;
         true = is_stopped => publish(&cx, &instance, Condition::default()),
-        () = follow(Arc::clone(&cx), instance.clone()) => {}
+        () = follow(Arc::clone(&cx), instance.clone(), &start) => {}
+        () = start.watch(ports) => {}
     }
 }
 
-async fn follow(cx: Arc<Context>, instance: Instance) {
+async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
     let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
     let mut life = Life::new(cx.now(), cx.engine.has_been_ready(instance.service));
-    let mut passes = cx.local_changes();
+    let (mut passes, mut is_loaded) = (cx.local_changes(), false);
     loop {
         passes.mark_seen();
         let Some(service) = cx.map_view().service(&id).cloned() else {
@@ -83,10 +87,18 @@ async fn follow(cx: Arc<Context>, instance: Instance) {
             Event::Ready
         } else {
             let Some(event) = probe(&cx, &instance, &terms, life).await else { return };
+            let listens =
+                matches!(event, Event::Ready | Event::Unready(Unready { listens: true, .. }));
+            if listens && !std::mem::replace(&mut is_loaded, true) {
+                start.until_usable(instance.address.port()).await;
+            }
             if is_suspended(&cx, &instance) { Event::Suspended } else { event }
         };
         for command in life.step(cx.now(), &terms, event.clone()) {
             execute(&cx, &service.spec, &instance, command);
+        }
+        if life.condition.is_routable {
+            start.routable.cancel();
         }
         let pause = match event {
             Event::Suspended => {

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use flocker_base::{Head, Name, StoreId, VolumeId};
+use flocker_base::{Epoch, Head, Name, StoreId, VolumeId};
 use flocker_gossip::lease::{CampaignFailure, LeaseEvent};
 
 /// The levels of one volume.
@@ -24,6 +24,8 @@ pub struct Hints {
 #[derive(Debug, Default)]
 pub struct ElectionHints {
     volumes: HashMap<VolumeId, Hints>,
+    /// For each volume that this node has last campaigned for because it was handed it, the epoch of its last master.
+    handovers: HashMap<VolumeId, Epoch>,
 }
 
 impl ElectionHints {
@@ -73,6 +75,19 @@ impl ElectionHints {
         }
     }
 
+    /// Notes a campaign. `handed_over` is the last master's epoch, if that has released the volume to this node.
+    pub(crate) fn campaigned(&mut self, volume: VolumeId, handed_over: Option<Epoch>) {
+        match handed_over {
+            Some(epoch) => self.handovers.insert(volume, epoch),
+            None => self.handovers.remove(&volume),
+        };
+    }
+
+    /// Whether the master of this epoch, or a later one, has released the volume to this node.
+    pub(crate) fn was_handed_over(&self, volume: VolumeId, last: Epoch) -> bool {
+        self.handovers.get(&volume).is_some_and(|epoch| *epoch >= last)
+    }
+
     /// A master is known again: what was said of the time without one is past.
     pub fn settled(&mut self, volume: VolumeId) {
         self.volumes.remove(&volume);
@@ -105,7 +120,7 @@ impl ElectionHints {
 
 #[cfg(test)]
 mod tests {
-    use flocker_base::{Epoch, WallTime};
+    use flocker_base::WallTime;
     use flocker_gossip::lease::Stamp;
 
     use super::*;

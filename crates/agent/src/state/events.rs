@@ -35,7 +35,7 @@ const MAX_FILE: u64 = 16 << 20;
 const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 /// Events whose kind begins so are passed on to the other nodes, which cannot observe them.
-const SHARED: [&str; 12] = [
+const SHARED: [&str; 13] = [
     "certificate.",
     "dns.",
     "move.undone",
@@ -44,6 +44,7 @@ const SHARED: [&str; 12] = [
     "pool.",
     "service.data-kept",
     "service.replaced",
+    "service.restarted",
     "snapshots.",
     "volume.expired",
     "volume.promoted",

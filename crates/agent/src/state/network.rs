@@ -122,6 +122,8 @@ pub struct NetworkState {
     /// The shims of the containers in the last attempt to install rules, and its failure.
     pub installed: watch::Sender<(Vec<u32>, Option<String>)>,
     pub primaries: Mutex<Vec<Primary>>,
+    /// The ports on which starting instances have yet to serve, by the engine's ids.
+    pub(crate) awaited_ports: Mutex<Vec<(ServiceId, u16)>>,
     pub(crate) owners: Mutex<Owners>,
     pub(crate) has_old_nodes: AtomicBool,
     pub(crate) woken: Notify,
@@ -142,6 +144,7 @@ impl NetworkState {
             report: watch::Sender::default(),
             peers: watch::Sender::default(),
             installed: watch::Sender::default(),
+            awaited_ports: Mutex::default(),
             primaries: Mutex::default(),
             owners: Mutex::default(),
             has_old_nodes: AtomicBool::new(true),

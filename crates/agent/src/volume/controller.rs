@@ -30,7 +30,7 @@ use super::failover::foreseen;
 use super::hooks::HookState;
 use super::observe::observe;
 use super::queue::{Next, WorkQueue};
-use super::reconcile::{Lease, Step, Tries, next_step};
+use super::reconcile::{Lease, Released, Step, Tries, next_step};
 use super::repair::{self, RepairPlanner};
 use super::triggers::Triggers;
 use super::{election_events, executor, services, sole_voter};
@@ -330,6 +330,9 @@ impl Controller {
             Step::Campaign { rank, reason } => {
                 tracing::info!(volume = %spec.id, rank, ?reason, "campaigning");
                 election_events::campaign(&cx, spec, rank, reason);
+                let known = placement.as_ref().map(|it| it.epoch).max(observed.others_epoch);
+                let handed_over = known.filter(|_| observed.released == Released::ToMe);
+                cx.elections().campaigned(spec.id, handed_over);
                 cx.leases.campaign(spec.id, rank, format!("{reason:?}"));
                 // What comes of it concerns the volume sooner.
                 return Next::At(cx.now() + PASS_EVERY);

@@ -14,7 +14,7 @@ use flocker_tasks::spawn_blocking;
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
-use super::{emptying, handover, log_directory, replica_gc, services, staging, storage};
+use super::{emptying, handover, log_directory, replica_gc, rewinds, services, staging, storage};
 use crate::context::Context;
 use crate::context::error::StepError;
 use crate::context::replicas::failover_candidates;
@@ -238,9 +238,10 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
             storage::create(&shared, volume, epoch)?;
         }
         shared.backend.promote(volume)
-    })
-    .await?;
-    match promoted {
+    });
+    let (promoted, ()) =
+        tokio::join!(promoted, Box::pin(rewinds::note_promotion(cx, volume, epoch)));
+    match promoted? {
         Ok(_) => still_held(cx, volume, epoch),
         Err(BackendError::Superseded { .. }) => {
             // The line went on elsewhere while this copy was writable: its tail comes first.

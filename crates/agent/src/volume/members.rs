@@ -1,12 +1,13 @@
 //! Prepares the members of a group's volume before a service mounts them: the layout, and what is populated
 //! from deployed files. [`flocker_engine::layout`] does the work on the disk.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_engine::layout::{self, Seed, Seeded};
-use flocker_gossip::model::{InitialContent, ServiceSpec, VolumePart, VolumeSpec};
+use flocker_gossip::model::{BundleId, InitialContent, ServiceSpec, VolumePart, VolumeSpec};
+use flocker_records::annotations::FILES_KEPT;
 use flocker_records::ensembles;
 use flocker_tasks::spawn_blocking;
 
@@ -15,6 +16,9 @@ use crate::context::Context;
 use crate::context::error::StepError;
 use crate::service::{bundles, gate};
 use crate::state::gate::{Obstacle, Permit};
+
+/// The most conflicting files that a message names.
+const MAX_NAMED: usize = 5;
 
 fn parts(service: &ServiceSpec) -> impl Iterator<Item = &VolumePart> {
     service.options().mounts.iter().filter_map(|mount| mount.part())
@@ -90,7 +94,7 @@ pub(super) async fn prepare(
     Ok(())
 }
 
-/// Populates a new member, and updates one that no service has written to.
+/// Populates a new member, and brings edits to an existing one.
 async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(), StepError> {
     let member: Name = seeded.member.clone();
     let failed = |error| {
@@ -104,27 +108,65 @@ async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(
         .iter()
         .flat_map(parts)
         .all(|it| it.member.as_ref() != Some(&member) || it.initial == wanted);
-    match spawn_blocking(move || asked.state()).await?.map_err(failed)? {
+    let state = spawn_blocking(move || asked.state()).await?.map_err(failed)?;
+    match state {
         Seed::Missing => bundles::have(cx, &seeded.bundle).await?,
-        Seed::Outdated if all_agree && bundles::have(cx, &seeded.bundle).await.is_ok() => {
+        Seed::Outdated | Seed::Modified
+            if all_agree && bundles::have(cx, &seeded.bundle).await.is_ok() =>
+        {
             let is_user = |id| users.iter().any(|user| user.id == id);
             let permit = permit_or_restart(cx, volume.id, is_user)?;
             for user in users.iter().rev() {
                 services::stop(cx, user.id, &permit).await?;
             }
         }
-        Seed::Modified if all_agree => {
-            let text = format!(
-                "{member} in volume {} was modified by its services: the changed local files \
-                 were not applied",
-                volume.name
-            );
-            tracing::warn!("{text}");
-            cx.events.add(cx.clock.wall(), "volume.files-kept", volume.name.as_str(), text);
-            return spawn_blocking(move || seeded.decline()).await?.map_err(failed);
-        }
         Seed::Current | Seed::Outdated | Seed::Modified => return Ok(()),
     }
     let archive = cx.bundles.archive(&seeded.bundle);
-    spawn_blocking(move || seeded.populate(&archive)).await?.map_err(failed)
+    if state != Seed::Modified {
+        return spawn_blocking(move || seeded.populate(&archive)).await?.map_err(failed);
+    }
+    let (bundle, store) = (seeded.bundle.clone(), Arc::clone(&cx.bundles));
+    let merged = spawn_blocking(move || {
+        let previous = seeded.previous().filter(|id| store.has(id)).map(|id| store.archive(&id));
+        seeded.merge(&archive, previous.as_deref())
+    });
+    let conflicts = merged.await?.map_err(failed)?;
+    report_conflicts(cx, volume, member, bundle, &conflicts);
+    Ok(())
+}
+
+/// Records the files that both a user and a service have changed, for the command that waits.
+fn report_conflicts(
+    cx: &Context,
+    volume: &VolumeSpec,
+    member: Name,
+    bundle: BundleId,
+    conflicts: &[PathBuf],
+) {
+    let shown = |path: &PathBuf| match path.to_string_lossy() {
+        name if name.is_empty() => "the file".to_owned(),
+        name => format!("{name:.200}"),
+    };
+    let mut paths = Vec::from_iter(conflicts.iter().take(MAX_NAMED).map(shown));
+    if conflicts.len() > MAX_NAMED {
+        paths.push(format!("and {} more", conflicts.len() - MAX_NAMED));
+    }
+    let key = (volume.id, member);
+    let change = if paths.is_empty() {
+        FILES_KEPT.contains(&cx.map_view(), &key).then(|| FILES_KEPT.remove(&key))
+    } else {
+        let text = format!(
+            "the changed local files were not applied to {} in volume {}: its services have also changed {}",
+            key.1,
+            volume.name,
+            paths.join(", ")
+        );
+        tracing::warn!("{text}");
+        cx.events.add(cx.clock.wall(), "volume.files-kept", volume.name.as_str(), text);
+        Some(FILES_KEPT.set(&key, &(bundle, paths)))
+    };
+    if let Some(Err(error)) = change.map(|change| cx.map.edit_annotated(&[], &[change])) {
+        tracing::warn!(%error, "cannot record which deployed files were not applied");
+    }
 }

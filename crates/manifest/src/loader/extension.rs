@@ -8,15 +8,22 @@ use super::section::{self, Section};
 use super::service::{self, Service};
 use crate::error::Problem;
 use crate::keys::{PRIMARY, SERVICE_FLOCKER};
-use crate::policy::FIXED_PRIMARY;
+use crate::policy::{FIXED_PRIMARY, RESTART_ON_DATA_LOSS};
 use crate::read;
 use crate::schedule::ZonedSchedule;
 use crate::yaml::{Node, Value};
 
 /// The most database users that a service may name.
 const MAX_PASSWORD_FILES: usize = 64;
-const NEUTRAL_KEYS: [&str; 6] =
-    ["direct", "docker-socket", "fixed-primary", "member-of", "primary", "schedule"];
+const NEUTRAL_KEYS: [&str; 7] = [
+    "direct",
+    "docker-socket",
+    "fixed-primary",
+    "member-of",
+    "primary",
+    "restart-on-data-loss",
+    "schedule",
+];
 const MAX_HEALTH_PATH: usize = 1024;
 
 /// Adds the extension's settings to a service whose other keys have been read.
@@ -43,6 +50,8 @@ pub(super) fn read(mut fields: Section, service: &mut Service, log: &mut Log) {
             spec.options.drain = drain(&mut fields, &draft.secrets, log);
             network(&mut fields, spec, log);
             membership(&mut fields, spec, log);
+            let restarts = fields.flag("restart-on-data-loss", log).filter(|restarts| !restarts);
+            spec.options.set_label(RESTART_ON_DATA_LOSS, restarts.map(|it| it.to_string()));
             let schedule = fields.value("schedule", log, schedule);
             if let Some((schedule, zone)) = schedule.as_ref().zip(draft.environment.get("TZ")) {
                 note_unused_zone(&fields, schedule, zone, log);

@@ -82,6 +82,9 @@ pub(crate) async fn run(
     let began = cx.clock.boot();
     let mut steps =
         Steps { cx, lock: &lock, progress, began, intent, drain_within: DRAIN_DEADLINE };
+    if let Some(warning) = estimate::slow_start(cx, plan.volume.id) {
+        steps.tell("warning", &warning, StepState::Done);
+    }
     let prepared = async {
         prepare(cx, plan, &steps, PREPARE_TIMEOUTS).await?;
         let settled = connections::await_long_requests(&steps, plan.volume.id).await?;

@@ -1,7 +1,8 @@
 //! Asks the kernel about a container's TCP sockets (sock_diag(7)). The container notices nothing.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 use super::Namespace;
 use super::netlink::{Socket, find};
@@ -21,7 +22,11 @@ const PENDING_MILLIS: u32 = 30_000;
 
 /// `struct inet_diag_req_v2`, which asks for `tcp_info` too.
 fn request(family: u8, local: SocketAddrV4) -> Vec<u8> {
-    let states = ((1_u32 << LISTEN) | (1 << ESTABLISHED)).to_ne_bytes();
+    request_for(family, (1 << LISTEN) | (1 << ESTABLISHED), local)
+}
+
+fn request_for(family: u8, states: u32, local: SocketAddrV4) -> Vec<u8> {
+    let states = states.to_ne_bytes();
     [
         &[family, 6, 2, 0][..],
         &states,
@@ -47,6 +52,34 @@ pub fn is_listening(namespace: &Namespace, at: SocketAddrV4) -> io::Result<bool>
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => found.map(|_| true),
     }
+}
+
+/// The ports that listen on any other address than loopback.
+///
+/// # Errors
+/// The kernel's, also if it lacks `tcp_diag`.
+pub fn listening_ports(namespace: &Namespace) -> io::Result<BTreeSet<u16>> {
+    let (mut socket, mut ports) = (namespace.enter(Socket::diagnostics)?, BTreeSet::new());
+    for family in FAMILIES {
+        let request = request_for(family, 1 << LISTEN, SocketAddrV4::new(0.into(), 0));
+        let found = socket.dump(SOCK_DIAG_BY_FAMILY, &request)?;
+        let addresses = found.iter().filter_map(|message| local_address(message));
+        ports.extend(
+            addresses.filter(|it| !it.ip().to_canonical().is_loopback()).map(|it| it.port()),
+        );
+    }
+    Ok(ports)
+}
+
+/// The source in a `struct inet_diag_msg`.
+fn local_address(message: &[u8]) -> Option<SocketAddr> {
+    let (port, address) = (message.get(4..)?.first_chunk()?, message.get(8..)?);
+    let address = if message[0] == FAMILIES[0] {
+        IpAddr::from(*address.first_chunk::<4>()?)
+    } else {
+        IpAddr::from(*address.first_chunk::<16>()?)
+    };
+    Some(SocketAddr::new(address, u16::from_be_bytes(*port)))
 }
 
 /// Whether any accepted connection awaits a response, or is getting one.

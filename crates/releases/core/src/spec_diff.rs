@@ -95,6 +95,8 @@ pub fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
     add_options(&mut lines, service, volume);
     add_policy(&mut lines, service.options().policy());
     lines.add_some("fixed-primary", service.options().fixed_primary().map(word));
+    let restarts = service.options().restarts_on_data_loss();
+    lines.add_some("restart-on-data-loss", (!restarts).then(|| word(false)));
     add_route_rules(&mut lines, service);
     lines.add_some("health", service.health_path.clone());
     lines.add("stop_grace_period", &span(service.stop_grace));

@@ -13,6 +13,7 @@
 #![allow(missing_docs, reason = "this crate is internal")]
 
 pub mod context;
+pub mod dependants;
 pub mod deployment;
 pub mod diagnosis;
 pub mod isolation;

@@ -10,6 +10,7 @@ use flocker_agent::context::lookup::{remote_master, require_master};
 use flocker_agent::context::rpc_client::{self, call_peer};
 use flocker_agent::diagnosis::lifecycle;
 use flocker_agent::rpc::{Reply, Request, RunningReport, ServiceReport};
+use flocker_agent::service::monitor;
 use flocker_agent::service::stateless::{self, Count};
 use flocker_agent::state;
 use flocker_api::{ApiError, ErrorCode, Progress, ServiceFailure, StepState};
@@ -24,6 +25,9 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
 use crate::revisions;
+
+mod first_copies;
+mod kept_files;
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -48,8 +52,9 @@ pub fn restart(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// How these services stand here.
-pub fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
+/// How these services stand here. Of one without a volume, it reports the oldest instance.
+pub async fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
+    let all = cx.engine.instances().await;
     let (view, now) = (cx.map_view(), cx.now());
     let instances: HashMap<_, _> =
         locked(&cx.services.instances).iter().map(|i| (i.service, i.clone())).collect();
@@ -59,6 +64,16 @@ pub fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
             for_ms: millis(now.saturating_since(instance.started)),
             ready: cx.services.readiness.condition(*service, instance.epoch).is_healthy(),
             current: spec.is_some_and(|spec| cx.is_current(spec)),
+        });
+        let runs = runs.or_else(|| {
+            let own = all.iter().filter(|it| it.one_of.is_some_and(|of| of.service == *service));
+            let oldest = own.min_by_key(|instance| instance.started)?;
+            let state = locked(&cx.services.stateless.state).own.get(&oldest.service).copied()?;
+            Some(RunningReport {
+                for_ms: millis(now.saturating_since(oldest.started)),
+                ready: state.condition.is_healthy(),
+                current: spec.is_some_and(|spec| monitor::is_current(cx, spec, oldest)),
+            })
         });
         ServiceReport {
             service: *service,
@@ -82,7 +97,7 @@ pub(crate) async fn with(
     let mut all = Vec::new();
     for some in services.chunks(ASKED_AT_ONCE) {
         if node == cx.me {
-            all.extend(own(cx, some));
+            all.extend(own(cx, some).await);
             continue;
         }
         match call_peer(cx, node, &Request::Standings(some.to_vec()), RPC_TIMEOUT).await? {
@@ -123,6 +138,8 @@ pub(crate) async fn wait_for_updates(
 ) -> Result<(), ApiError> {
     let began = cx.now();
     let Err(error) = wait_until(cx, wanted, (within, Goal::Updated), progress).await else {
+        kept_files::report(cx, wanted, progress);
+        Box::pin(first_copies::wait(cx, wanted, began + within, progress)).await?;
         flocker_agent::diagnosis::image_copies::wait(cx, wanted, began + within).await;
         return Ok(());
     };

@@ -6,7 +6,10 @@ use std::time::Duration;
 use flocker_agent::context::Context;
 use flocker_agent::volume::handover::bring_up_to_date;
 use flocker_api::{ApiError, Forecast};
+use flocker_base::VolumeId;
 use flocker_base::clock::millis;
+use flocker_proxy::ProxyConfig;
+use flocker_records::startup::Startup;
 
 use super::Move;
 
@@ -20,8 +23,7 @@ pub async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiError> {
     let copies = cx.placement(volume.id).map(|it| it.replicas);
     let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);
     let last = if has_copy { last_snapshot(cx, plan).await } else { None };
-    let all = cx.services_of(volume.id);
-    let start = all.iter().filter_map(|it| cx.services.readiness.took(it.id)).max();
+    let start = start_time(cx, volume.id);
     Ok(Forecast {
         service: service.name.clone(),
         from: cx.name.clone(),
@@ -31,6 +33,23 @@ pub async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiError> {
         start_ms: start.map(millis),
         stop_within_ms: millis(super::evacuate::longest_stop(cx, volume.id, Duration::MAX)),
     })
+}
+
+/// How long the slowest service of a volume has last taken to start, on any node.
+fn start_time(cx: &Context, volume: VolumeId) -> Option<Duration> {
+    let view = cx.map_view();
+    let time = |id| Startup::of(&view, id).time().or_else(|| cx.services.readiness.took(id));
+    cx.services_of(volume).iter().filter(|it| !it.options().job).filter_map(|it| time(it.id)).max()
+}
+
+/// A warning if a start is likely to outlast the time for which requests are held.
+pub(super) fn slow_start(cx: &Context, volume: VolumeId) -> Option<String> {
+    let hold = ProxyConfig::default().max_hold;
+    let seconds = start_time(cx, volume).filter(|time| *time >= hold)?.as_secs();
+    Some(format!(
+        "its last start took {seconds} s, and requests are held for {} s: some are likely to fail",
+        hold.as_secs()
+    ))
 }
 
 /// How long it takes to snapshot and send what changes within a moment.

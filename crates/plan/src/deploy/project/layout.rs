@@ -109,8 +109,8 @@ impl Resolver<'_> {
             {
                 if found.contains_key(key) && seed.as_ref() != Some(bundle) {
                     self.warnings.push(format!(
-                        "{} has changed since it was copied into volume {key}. The volume gets the new files only if \
-                         no service has written to it; use 'flocker sync', or mount the path with ':ro' to deploy every change",
+                        "{} has changed since it was copied into volume {key}. The volume gets the changes unless a \
+                         service has changed one of the same files; then use 'flocker sync', or mount the path with ':ro'",
                         path.display()
                     ));
                 }

@@ -1,6 +1,6 @@
 //! Keeps the files of a writable bind mount that another checkout of the project lacks.
 //!
-//! A volume that no service has written to follows the local directory. A file that is missing there
+//! A volume follows the changes of the local directory. A file that is missing there
 //! was deleted only if it was deployed from that same checkout.
 
 use std::collections::BTreeMap;

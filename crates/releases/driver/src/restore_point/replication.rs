@@ -56,10 +56,11 @@ pub async fn confirm(
     }
 }
 
-async fn send(cx: &Context, volume: VolumeId, master: StoreId) {
+/// Asks the master to take a snapshot and send it. Returns whether it has answered.
+pub(crate) async fn send(cx: &Context, volume: VolumeId, master: StoreId) -> bool {
     if master == cx.me {
         progress::replicate(cx, volume).await;
-    } else {
-        drop(call_peer(cx, master, &Request::Replicate(volume), SEND_TIMEOUT).await);
+        return true;
     }
+    call_peer(cx, master, &Request::Replicate(volume), SEND_TIMEOUT).await.is_ok()
 }

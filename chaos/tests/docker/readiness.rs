@@ -1,0 +1,77 @@
+//! A service without a health check gets connections after a move when it does what it did before.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use flocker_chaos::harness::fleet::{self, Fleet};
+use flocker_chaos::harness::netns::address;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use crate::project::{HOSTS, Project, eventually, fixture, output};
+
+#[test]
+fn a_late_port_and_a_loading_server_fail_no_request_in_a_move() {
+    fleet::run(&HOSTS, &["busybox"], async |fleet| Box::pin(check(fleet)).await).expect("it holds");
+}
+
+async fn ask(port: u16, program: &str) -> Result<()> {
+    let url = format!("http://{}:{port}/cgi-bin/{program}", address(0));
+    let options = ["--disable", "--noproxy", "*", "--fail", "--silent", "--show-error"];
+    output(Command::new("curl").args(options).arg(url)).await.map(drop)
+}
+
+/// Waits for ten more pages with this text. Returns how many requests of the visitor have failed so far.
+async fn visit(project: &Project, page: &str) -> Result<usize> {
+    let wanted = project.logs("visitor").await?.matches(page).count() + 10;
+    eventually("the visitor gets its page", || async {
+        let logs = project.logs("visitor").await?;
+        ensure!(logs.matches(page).count() >= wanted, "{logs}");
+        Ok(logs.matches("failed").count())
+    })
+    .await
+}
+
+async fn check(fleet: &mut Fleet) -> Result<()> {
+    fleet.load(&["busybox"])?;
+    let project = Project::copy_of(fleet, &fixture("slow-starter")).await?;
+    project.deploy().await?;
+    eventually("it has loaded", || ask(3000, "query")).await?;
+    let is_done = AtomicBool::new(false);
+    let load = async |port, program| {
+        while !is_done.load(Relaxed) {
+            ask(port, program).await?;
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    };
+    let moves = async {
+        let before = visit(&project, "first").await?;
+        for _ in 0..2 {
+            project.move_on("forge").await?;
+            let failed = visit(&project, "first").await? - before;
+            ensure!(failed == 0, "{failed} requests over the container network have failed");
+        }
+        is_done.store(true, Relaxed);
+        Ok(())
+    };
+    tokio::try_join!(load(3000, "query"), load(222, "relay"), moves)?;
+
+    let ps = ["compose", "ps", "--no-trunc", "--format", "{{.Command}}", "forge"];
+    let command = project.flocker(&ps).await?;
+    ensure!(command == "\"sh /site/start\"\n", "compose ps shows {command}");
+    check_edits(&project).await?;
+    fleet.mesh.judge_logs()
+}
+
+/// An edit reaches a directory that the service writes to, unless both have changed the file.
+async fn check_edits(project: &Project) -> Result<()> {
+    project.write("site/page", "second\n")?;
+    project.deploy().await?;
+    project.expect("forge", "cat /site/page; echo own >/site/page", "second\n").await?;
+    project.write("site/page", "third\n")?;
+    let said = project.deploy_with(&[]).await?;
+    ensure!(said.contains("both you and a service have changed page"), "it said: {said}");
+    project.expect("forge", "cat /site/page", "own\n").await
+}
