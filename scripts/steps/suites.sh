@@ -82,6 +82,8 @@ step_applications() {
     | test(/::a_scheduled_job_/) | test(/::every_host_reboots_/))" --run-ignored only
   scripts/compose-differential --clusters
   scripts/compose-differential --manuals
+  need_packages amqp-tools git ldap-utils mosquitto-clients
+  scripts/checks/stock-applications
 }
 
 step_operations() {
