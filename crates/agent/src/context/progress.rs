@@ -85,9 +85,17 @@ pub async fn follow<T: Followed>(
                     failures = 0;
                     T::read(reply)?
                 }
+                // That code would say that nothing has changed.
+                Err(error) if error.code == ErrorCode::NotFound => {
+                    let (node, noun) = (cx.name_of(node), T::NOUN);
+                    let text = format!(
+                        "{node} has restarted during the {noun}, which may have had its effect"
+                    );
+                    return Err(ApiError::internal(text).hint("see flocker status"));
+                }
                 Err(error) => {
                     failures += 1;
-                    if failures >= MAX_FAILURES || error.code == ErrorCode::NotFound {
+                    if failures >= MAX_FAILURES {
                         return Err(error);
                     }
                     (Vec::new(), None)
