@@ -191,10 +191,17 @@ pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
             history.actions.iter().any(Action::is_fault)
                 || projects.iter().any(|project| has_released_broken(&history, project))
         }
-        // The project may have returned to the middle of a change in its number of members.
+        // The project, or one member, may have returned to the middle of a change in its number of members.
         ProblemKind::MemberMajority
             if problem.entry.text.contains("of its 4 members")
-                && has_gone_back(&history(), STORE) =>
+                && (servers(STORE).any(may_be_rolled_back) || has_gone_back(&history(), STORE)) =>
+        {
+            true
+        }
+        // As in Compose, a job that was killed does not run again by itself.
+        ProblemKind::ServiceDown
+            if problem.entry.text.contains("migrate exited with code 137")
+                && history().actions.iter().any(|action| action.name == "container crash") =>
         {
             true
         }

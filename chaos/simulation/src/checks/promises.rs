@@ -152,7 +152,7 @@ impl Watch {
             _ => false,
         };
         if let Promise::Drained(node) = promise {
-            self.dissenters.push(node);
+            self.dissenters = vec![node];
         }
         let is_out_of_reach = |node: &usize| {
             let ends = [self.via, *node];
