@@ -16,7 +16,7 @@ USER, PASSWORD = "anna", "a-long-password"
 CLIENT_SECONDS = 60
 
 
-def request(port: int, path: str, body: object = None, *, method: str | None = None, authorization: str = "") -> Any:  # noqa: ANN401
+def request(port: int, path: str, body: object = None, *, method: str | None = None, authorization: str = "") -> Any:
     """Sends and returns JSON. A body of bytes is a form."""
     headers = {"Authorization": authorization} if authorization else {}
     if body is not None and not isinstance(body, bytes):
@@ -38,7 +38,7 @@ class Application(ABC):
     """The first one holds the data, and its node is killed. All with a named volume are moved."""
     files: ClassVar[dict[str, str]] = {}
 
-    def prepare(self) -> None:  # noqa: B027
+    def prepare(self) -> None:
         """Does what its manual says after the first start."""
 
     @abstractmethod
@@ -146,7 +146,7 @@ class Prometheus(Application):
         require(series, "it has no samples")
         return [str(at) for at, _ in series[0]["values"]]
 
-    def write(self, number: int) -> str:  # noqa: ARG002
+    def write(self, number: int) -> str:
         return self.samples()[-1]
 
     def stored(self) -> set[str]:
