@@ -257,4 +257,4 @@ class Meilisearch(Application):
         return {str(document["id"]) for document in request(7700, "/indexes/notes/documents?limit=100000")["results"]}
 
 
-APPLICATIONS: dict[str, type[Application]] = {kind.__name__.lower(): kind for kind in Application.__subclasses__()}  # type: ignore[type-abstract]
+APPLICATIONS: dict[str, type[Application]] = {kind.__name__.lower(): kind for kind in Application.__subclasses__()}
