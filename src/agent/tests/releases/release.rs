@@ -271,7 +271,8 @@ async fn cut_off_after_edit(cluster: &TestCluster, master: usize, expected: &str
 #[tokio::test]
 async fn a_release_is_not_applied_while_only_a_lost_master_has_its_edit() {
     let cluster = start(3, &["db"]).await;
-    for round in 2..10 {
+    // Each round loses the edit only by chance. The test ends with the first that does.
+    for round in 2..42 {
         let [master, author, _] = roles(&cluster);
         let node = &cluster.nodes[author];
         let (version, expected) = (round.to_string(), format!("db={round}"));
