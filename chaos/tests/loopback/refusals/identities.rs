@@ -21,6 +21,8 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 const LEASE: u8 = 2;
 /// Packets of one sender, one after another.
 const PACKETS: u64 = 200;
+/// Longer than a node that has just joined refuses the peers that its map does not list.
+const NEW_NODE: Duration = Duration::from_secs(40);
 
 pub(crate) async fn all(case: &mut Case<'_>) -> Result<()> {
     let first = NodeIdentity::load(&case.mesh.nodes()[0].state_dir())?.context("no identity")?;
@@ -71,8 +73,13 @@ async fn speaks_as_another(case: &mut Case<'_>, first: &NodeIdentity) -> Result<
             Message::Heartbeat(beat(seq, vec![(id, epoch), (id, higher)])),
         ]
     };
+    let deadline = SystemClock.boot() + NEW_NODE;
     for node in 0..case.mesh.nodes().len() {
-        say(case, node, &member, (start, None), &said).await?;
+        while let Err(error) = say(case, node, &member, (start, None), &said).await {
+            let is_early = error.to_string().contains("has not learned of your admission");
+            ensure!(is_early && SystemClock.boot() < deadline, "{error:#}");
+            tokio::time::sleep(Duration::from_secs(3)).await;
+        }
     }
     let name = "a member that gives up another's volume";
     case.nothing_changed(name).await?;
