@@ -100,8 +100,9 @@ impl Command {
             let [stdout, stderr] = [String::new(), String::new()];
             return Report { number, text, outcome: Outcome::Unknown, code: None, stdout, stderr };
         };
-        // A command that has reported a step has not refused as a whole.
-        let has_acted = stdout.lines().any(|line| !line.starts_with("Project "));
+        // A command that has reported a step, or says that it is half done, has not refused as a whole.
+        let has_acted = stdout.lines().any(|line| !line.starts_with("Project "))
+            || stderr.contains("is half done: repeat it");
         let is_refused = !has_acted && REFUSALS.iter().any(|refusal| refusal.exit_code() == code);
         let outcome = match code {
             0 => Outcome::Done,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::{Context, operation};
 use flocker_agent::state::operation_records::{Kind, Subject};
@@ -99,10 +100,11 @@ pub async fn take(
     let attempt = async || {
         let before = origin(cx, settings, project);
         let point = Box::pin(restore_point::take(cx, project, volumes, Cause::Backup, by)).await?;
+        // The masters may have become reachable only now, and know of changes that this node has missed.
+        catch_up(cx).await;
         let has_changed = origin(cx, settings, project).services_digest != before.services_digest;
         Ok::<_, ApiError>((before, point, has_changed))
     };
-    // A node that was cut off learns of a release only as it reaches the masters.
     let (before, point, has_changed) = match attempt().await? {
         (.., true) => attempt().await?,
         consistent => consistent,
