@@ -258,8 +258,12 @@ fn request_for(
         .find(|_| next.previous.is_none() && next.volume != last.volume);
     let exact =
         unspent(Effect::SetBack).find(|(number, _)| target(*number) == Some(&next.previous));
-    let earlier = unspent(Effect::SetBack).find(|(number, action)| {
+    let earlier = unspent(Effect::SetBack).filter(|(number, action)| {
         is_earlier(action) && (target(*number).is_none() || has_failed_over)
+    });
+    // An import is the likelier cause of an empty volume, which leaves a restore for a later loss.
+    let earlier = earlier.min_by_key(|(_, action)| {
+        next.previous.is_none() && !action.effects.has(Effect::Overwrite)
     });
     let exact = deletion.or(exact).map(|(number, _)| Explanation::Exact(number));
     exact.or(earlier.map(|(number, _)| Explanation::Earlier(number)))

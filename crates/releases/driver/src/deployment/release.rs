@@ -91,6 +91,13 @@ impl Draft {
         self.wanted.complete(&view);
         if !self.has_new_data {
             self.held = held(&view, &project);
+            // A rollback or restore that is replaced before it has been applied leaves its services stopped.
+            if let Some(parent) = Target::read(&view, &project).filter(|it| it.body.has_new_data)
+                && !flocker_releases_core::is_applied(&view, &project)
+            {
+                let due = parent.body.definitions.specs().filter(|spec| !spec.stopped);
+                self.held.extend(due.map(|spec| spec.name.clone()));
+            }
             self.held
                 .retain(|name| self.wanted.services.get(name).is_some_and(|own| own.spec.stopped));
         }
