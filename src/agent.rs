@@ -160,6 +160,7 @@ struct Agent {
     /// What the volumes are on, for people.
     storage: String,
     pool: Option<Pool>,
+    site: Option<maintenance::pool_loss::Watcher>,
 }
 
 fn is_alone(state_dir: &StateDir, options: &UpOptions) -> bool {
@@ -262,10 +263,12 @@ impl Agent {
             network::start(&supervisor, &cx, is_alone(&state_dir, options)).await;
         }
         rpc_server.ready(Arc::clone(&cx));
-        let Storage { shown, pool, .. } = storage;
+        let Storage { shown, pool, site, missing, .. } = storage;
+        let site = site.map(|site| maintenance::pool_loss::Watcher::new(&cx, site, missing));
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);
         let operations = operations(&cx, &state_dir, &plane, address);
-        let agent = Self { cx, guard, address, supervisor, control, founded, storage: shown, pool };
+        let agent =
+            Self { cx, guard, address, supervisor, control, founded, storage: shown, pool, site };
         let interfaces = platform.interfaces.clone();
         let resources =
             Resources { plane, data, fencing, hooks, operations, socket, tls, http, interfaces };
@@ -317,6 +320,7 @@ impl Agent {
                 return Ok(End::ParentGone);
             }
             failed = maintenance::pool::recover(&self.cx, self.pool.clone()) => bail!(failed),
+            failed = maintenance::pool_loss::watch(&self.cx, self.site.as_ref()) => bail!(failed),
             ended = &mut control.ended => match ended {
                 Ok(Ok(())) | Err(_) => bail!("the control plane has stopped"),
                 Ok(Err(error)) => return Err(error),

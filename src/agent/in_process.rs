@@ -54,4 +54,8 @@ impl LocalAgent for InProcess {
     fn repair_map(&self, state_directory: &Path) -> Result<MapRepaired, ApiError> {
         map_repair::map(state_directory)
     }
+
+    fn request_pool(&self, state_directory: &Path) -> Result<(), ApiError> {
+        flocker_agent::node::storage::loss::request_pool(state_directory)
+    }
 }

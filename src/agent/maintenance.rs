@@ -33,6 +33,7 @@ pub(crate) mod heap;
 pub(crate) mod node_removal;
 pub(crate) mod pairs;
 pub(crate) mod pool;
+pub(crate) mod pool_loss;
 pub(crate) mod reachability;
 pub(crate) mod service_health;
 pub(crate) mod shared_storage;

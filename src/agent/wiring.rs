@@ -92,6 +92,7 @@ pub(crate) async fn build_context(
         masters,
         elections: Mutex::default(),
         promoted,
+        presence: state::presence::Presence::open(&state_dir.folder)?,
         admitted,
         layout_gate: Arc::default(),
         snapshotting: Arc::default(),

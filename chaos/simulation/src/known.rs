@@ -26,7 +26,6 @@ const fn known(
 const CHANGE: &[Check] = &[Check::ChangeAsModelled];
 const ACCESS: &[Check] = &[Check::AccessAsModelled];
 const ADVICE: &[Check] = &[Check::AdviceWorks];
-const DATA: &[Check] = &[Check::NoDataLost, Check::ReplicaDataKept];
 
 #[rustfmt::skip]
 const ALL: &[KnownFault] = &[
@@ -48,12 +47,6 @@ const ALL: &[KnownFault] = &[
     known("a route stays closed after its rule has gone with another release", &[Check::Converges],
         &["rejects clients of http://shop.test/old"], &["its service has no readable rule for it"]),
     // Machines.
-    known("a master that has lost a volume starts on the copy in its other storage", DATA,
-        &["FAULT lost volume, beside a copy in its other storage"], &["and found the data of", "the replica discards"]),
-    known("a member starts on an older copy of its pool", DATA,
-        &["FAULT older pool"], &["the member", "the replica discards"]),
-    known("status does not see a disk without inodes", &[Check::FaultReported],
-        &["'no inodes'"], &["does not name the disk"]),
     known("a node of three cannot be drained for removal, even with the advised --partial", ADVICE,
         &["cannot be drained for removal"], &["--for-removal --partial' had exit 9"]),
 ];

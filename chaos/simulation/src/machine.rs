@@ -247,4 +247,9 @@ impl Disk for StateDisk {
         let shortage = crate::cluster::machines()[self.0].state().shortage;
         (shortage == Some(Shortage::Bytes)).then_some(0)
     }
+
+    fn free_inodes(&self) -> Option<u64> {
+        let shortage = crate::cluster::machines()[self.0].state().shortage;
+        (shortage == Some(Shortage::Inodes)).then_some(0)
+    }
 }

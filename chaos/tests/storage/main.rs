@@ -31,6 +31,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 mod backups;
 mod full_disk;
+mod losses;
 mod thinning;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];

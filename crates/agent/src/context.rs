@@ -20,6 +20,7 @@ use flocker_gossip::membership::{Liveness, View};
 use flocker_gossip::model::{Placement, ServiceSpec};
 use flocker_proxy::Proxy;
 use flocker_quic::Peers;
+use flocker_records::lost_copies::{self, LostCopy};
 use flocker_records::spec_hash;
 use flocker_releases_core::restore_points::pins::Pins;
 use flocker_replicate::{Backend, Guid, Replicator};
@@ -67,6 +68,7 @@ use crate::state::locks::VolumeLocks;
 use crate::state::masters::Masters;
 use crate::state::network::NetworkState;
 use crate::state::operation_records::own::OwnOperations;
+use crate::state::presence::Presence;
 use crate::state::promoted::Promoted;
 use crate::state::quiesce::Snapshotting;
 use crate::state::readiness::{Admitted, Readiness};
@@ -144,6 +146,7 @@ pub struct VolumeState {
     pub masters: Arc<Masters>,
     pub elections: Mutex<ElectionHints>,
     pub promoted: Arc<Promoted>,
+    pub presence: Presence,
     pub admitted: Admitted,
     pub layout_gate: Arc<LayoutGate>,
     /// The services that are frozen for a snapshot at this moment.
@@ -305,6 +308,12 @@ impl Context {
 
     pub fn placement(&self, volume: VolumeId) -> Option<Placement> {
         self.map_view().placement(&volume).map(|p| Placement::clone(p))
+    }
+
+    /// The volume's last master, if that has lost its copy.
+    pub fn lost_copy(&self, volume: VolumeId) -> Option<(StoreId, LostCopy)> {
+        let newest = self.volumes.masters.of(volume).map(|(epoch, _)| epoch);
+        lost_copies::of(&self.map_view(), volume, newest.unwrap_or_default())
     }
 
     /// One of the services of a volume.

@@ -7,6 +7,7 @@ pub mod image_copies;
 pub mod legacy;
 pub mod lifecycle;
 pub mod log_directories;
+mod lost_copies;
 pub mod mirrors;
 pub mod operation_records;
 pub(crate) mod pairs;

@@ -18,6 +18,7 @@ pub mod operation_records;
 pub mod operations;
 pub mod pairs;
 pub mod peers;
+pub mod presence;
 pub mod promoted;
 pub mod quiesce;
 pub mod readiness;

@@ -24,4 +24,7 @@ pub trait LocalAgent: Sync {
 
     /// Drops the damaged records from the map in a state directory.
     fn repair_map(&self, state_directory: &Path) -> Result<MapRepaired, ApiError>;
+
+    /// Asks the agent of a state directory to replace its lost pool.
+    fn request_pool(&self, state_directory: &Path) -> Result<(), ApiError>;
 }

@@ -218,7 +218,7 @@ pub(crate) enum Command {
     /// List and drop edits queued for a volume's master.
     #[command(subcommand, arg_required_else_help = true)]
     Pending(crate::commands::conflicts::Pending),
-    /// Repair damaged state on a stopped node.
+    /// Repair a node's damaged state, or replace its lost pool.
     #[command(subcommand, arg_required_else_help = true)]
     Repair(crate::commands::conflicts::Repair),
     /// Manage contexts, which select the cluster that commands use.

@@ -13,6 +13,7 @@ mod family;
 
 use crate::images::ImageReport;
 use crate::lifecycle::schedule;
+use crate::lost_copies::LostCopy;
 use crate::rewinds::Rewind;
 use crate::{mirrors, startup};
 pub use family::{Codec, Family};
@@ -65,6 +66,7 @@ annotations! {
     LOCAL_DATA: "local-data/" (ServiceId, StoreId) => String, TEXT, IGNORED;
     /// All places with a container's files, separated by NUL.
     LOCAL_FILES: "local-files/" (ServiceId, StoreId) => String, TEXT, IGNORED;
+    LOST_COPY: "lost-copy/" (VolumeId, StoreId) => LostCopy, JSON, "the volume may need 'flocker volume promote'";
     MIRROR: "mirror/" mirrors::Key => mirrors::Published, JSON, "the volume's master replaces it";
     /// The cluster's range, if that is not the default.
     NETWORK_RANGE: "network/range" () => Range, TEXT,

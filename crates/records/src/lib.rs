@@ -22,6 +22,7 @@ pub mod instance;
 pub mod isolation;
 pub mod lifecycle;
 pub mod local_data;
+pub mod lost_copies;
 pub mod mirrors;
 pub mod nodes;
 pub mod primaries;

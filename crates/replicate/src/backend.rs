@@ -402,6 +402,33 @@ pub trait Backend: Send + Sync + Debug {
     /// Allows snapshots that release 0.1 cannot receive. Call it when no such node is left.
     fn enable_current_format(&self) {}
 
+    /// Checks that the volume's record and its live folder are still there, without reading any data. Returns the
+    /// newest snapshot from which its files descend, which may have been deleted by hand.
+    ///
+    /// # Errors
+    /// [`BackendError::NoVolume`] or [`BackendError::Damaged`] if something is lost. Any other error proves nothing.
+    fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
+        Ok(self.list(volume)?.last().map(|info| info.head))
+    }
+
+    /// Gives up a live folder that is missing or was replaced, so that the volume can be used at its newest snapshot.
+    /// What has taken the folder's place is kept. Does nothing if the folder is in order.
+    ///
+    /// # Errors
+    /// [`BackendError::Damaged`] if more is lost, or what the disk said.
+    fn reset_lost_live(&self, _volume: VolumeId, _keep: &Keep) -> Result<()> {
+        Ok(())
+    }
+
+    /// Moves what is left of a damaged volume out of the way, so that it can be received anew. Nothing is deleted,
+    /// and [`Backend::trouble`] names the place.
+    ///
+    /// # Errors
+    /// What the disk said.
+    fn set_aside(&self, volume: VolumeId, _keep: &Keep) -> Result<()> {
+        Err(BackendError::Unsupported { volume, what: "it cannot be set aside".to_owned() })
+    }
+
     /// Records the volume's size limit. A backend that cannot enforce it says so in its
     /// documentation; [`Backend::usage`] then still tells who is over.
     ///

@@ -26,6 +26,7 @@ use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use crate::backend::Backend;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{self, FolderTree, Pace, Sound, Tree};
+use crate::fs::remains;
 use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
@@ -44,6 +45,7 @@ mod log;
 mod nested;
 mod outgoing;
 mod pool;
+mod presence;
 mod record;
 mod retention;
 mod snapshot;
@@ -391,13 +393,28 @@ impl Backend for BtrfsBackend {
         crate::fs::lock::probe(&self.folder, &self.held)
     }
 
+    fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
+        self.volume(volume)?.check_presence()
+    }
+
+    fn reset_lost_live(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        self.volume(volume)?.reset_lost_live(&self.folder, keep)
+    }
+
+    fn set_aside(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        let mut opened = self.opened()?;
+        opened.remove(&volume);
+        remains::keep(&self.folder, &self.path(volume), volume, keep)
+    }
+
     fn trouble(&self) -> Result<Option<String>> {
         let mut left = Vec::new();
         let volumes = self.volumes()?;
         for volume in &volumes {
             left.extend(nested::left(&self.path(*volume))?);
         }
-        Ok(nested::complaint(&left).or_else(|| self.orphaned_logs(&volumes)))
+        let damaged = || remains::complaint(&self.folder);
+        Ok(nested::complaint(&left).or_else(damaged).or_else(|| self.orphaned_logs(&volumes)))
     }
 }
 

@@ -29,6 +29,7 @@ use crate::backend::Backend;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{self as looks, Pace, Sound, Tree};
 use crate::fs::lock::{Lock, is_there, lock, probe};
+use crate::fs::remains;
 use crate::fs::scan;
 use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
@@ -48,6 +49,7 @@ mod manifest;
 mod outgoing;
 mod pack;
 mod pages;
+mod presence;
 mod reachable;
 mod reading;
 mod repair;
@@ -450,6 +452,20 @@ impl Backend for DirBackend {
         self.volume(volume)?.limit(bytes)
     }
 
+    fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
+        self.volume(volume)?.check_presence()
+    }
+
+    fn reset_lost_live(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        self.volume(volume)?.reset_lost_live(keep)
+    }
+
+    fn set_aside(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        let mut opened = self.opened()?;
+        opened.remove(&volume);
+        remains::keep(&self.folder, &self.path(volume), volume, keep)
+    }
+
     fn probe(&self) -> Result<()> {
         probe(&self.folder, &self.held)
     }
@@ -459,6 +475,7 @@ impl Backend for DirBackend {
         let mut told: Vec<String> = volumes.values().filter_map(|it| it.trouble()).collect();
         drop(volumes);
         told.sort_unstable();
+        told.extend(remains::complaint(&self.folder));
         Ok((!told.is_empty()).then(|| told.join("; ")))
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{Epoch, VolumeId, WallTime};
+use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
 use crate::backend::Backend;
 use crate::error::{BackendError, Result};
@@ -478,6 +478,24 @@ impl Backend for DualBackend {
         self.current(volume)?.limit(volume, bytes)
     }
 
+    fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
+        self.current(volume)?.check_presence(volume)
+    }
+
+    fn reset_lost_live(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        self.exclusively(volume, |copies| copies.current.reset_lost_live(volume, keep))
+    }
+
+    fn set_aside(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        // Without the records of both copies, neither is known to be the current one.
+        let is_unreadable =
+            |copy: &&dyn Backend| matches!(copy.list(volume), Err(BackendError::Damaged { .. }));
+        match [&*self.plain, &*self.pool].into_iter().find(is_unreadable) {
+            Some(copy) => copy.set_aside(volume, keep),
+            None => self.current(volume)?.set_aside(volume, keep),
+        }
+    }
+
     fn probe(&self) -> Result<()> {
         self.pool.probe()?;
         self.plain_if_used()?.map_or(Ok(()), Backend::probe)
@@ -486,7 +504,7 @@ impl Backend for DualBackend {
     fn trouble(&self) -> Result<Option<String>> {
         let space = self.plain_if_used()?.map(Backend::pool_space).transpose()?.flatten();
         let text = "the disk of the state directory, which holds the volumes with 'storage: dir', is low on space";
-        let plain = self.plain_if_used()?.map(Backend::trouble).transpose()?.flatten();
+        let plain = self.plain.trouble()?;
         Ok(self
             .pool
             .trouble()?

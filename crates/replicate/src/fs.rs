@@ -12,6 +12,7 @@ cfg_if::cfg_if! {
         pub(crate) mod mirror;
         pub(crate) mod page_cache;
         pub(crate) mod reflink;
+        pub(crate) mod remains;
         pub(crate) mod reserve;
         pub(crate) mod scan;
         pub(crate) mod sparse;

@@ -67,6 +67,7 @@ cfg_if::cfg_if! {
         pub mod btrfs;
         pub mod dir;
         mod dual;
+        mod missing;
         mod remote_tree;
         pub mod replicator;
         pub mod session;
@@ -77,6 +78,7 @@ cfg_if::cfg_if! {
         pub use dir::DirBackend;
         pub use dual::{DualBackend, PREVIOUS_STORAGE};
         pub use file_tree::{FolderTree, Mounted};
+        pub use missing::MissingBackend;
         pub use remote_tree::RemoteTree;
         pub use replicator::{
             BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,

@@ -373,6 +373,11 @@ impl Replicator {
         Ok(self.inner.refresh(volume).await?.map(|info| info.head))
     }
 
+    /// Stops counting a volume that cannot be read among those held here.
+    pub fn forget_head(&self, volume: VolumeId) {
+        self.inner.note(volume, None);
+    }
+
     /// Says that a node is back: what it held once may be gone.
     pub fn returned(&self, store: StoreId) {
         self.inner.tell(Event::Returned(store));

@@ -40,10 +40,14 @@ impl PoolSpace {
         self.used_bytes.saturating_add(self.free_bytes)
     }
 
-    /// The free space that snapshots must leave to services.
+    /// The free space that snapshots and replicas must leave to services.
     #[must_use]
     pub fn reserve(self) -> u64 {
         (self.total() / 10).clamp(MIN_RESERVE, MAX_RESERVE).min(self.total() / 4)
+    }
+
+    pub(crate) fn room_for_replicas(self) -> u64 {
+        self.free_bytes.saturating_sub(self.reserve())
     }
 
     /// Whether an operator should be warned. This is true before snapshots are removed.

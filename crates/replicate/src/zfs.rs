@@ -49,6 +49,7 @@ mod name;
 mod outgoing;
 mod partial;
 mod pool;
+mod presence;
 mod program;
 mod record;
 mod retention;
@@ -493,7 +494,21 @@ impl Backend for ZfsBackend {
         self.pool.programs.zfs("write to", &["set", PROBE, &self.pool.dataset]).map(drop)
     }
 
+    fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
+        self.volume(volume)?.check_presence()
+    }
+
+    fn reset_lost_live(&self, volume: VolumeId, _keep: &Keep) -> Result<()> {
+        self.volume(volume)?.reset_lost_live()
+    }
+
+    fn set_aside(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
+        let mut opened = self.opened();
+        opened.remove(&volume);
+        self.pool.set_aside(volume, keep)
+    }
+
     fn trouble(&self) -> Result<Option<String>> {
-        self.pool.trouble()
+        Ok(self.pool.trouble()?.or(self.pool.remains()?))
     }
 }

@@ -44,6 +44,9 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>, pool: Pool) {
 }
 
 async fn keep_reserved(cx: Arc<Context>, pool: Pool) -> Result<()> {
+    if pool.has_lost_file() {
+        return Ok(());
+    }
     let Some(mut reservation) = spawn_blocking(move || pool.reservation()).await?? else {
         return Ok(());
     };

@@ -147,6 +147,10 @@ async fn answer_added(
             rest.map_or(Ok(Reply::Done), |rest| pending_edits::answer(cx, rest))
                 .unwrap_or_else(Reply::Refused)
         }
+        AddedRequest::ReplicaLost(node) => {
+            cx.replicator.returned(node);
+            Reply::Done
+        }
         AddedRequest::ProbeStorage(all) => return rpc::encode(&node_checks::probe(&all).await),
         AddedRequest::LogDirectories => return rpc::encode(&log_directories::own(cx).await),
     })

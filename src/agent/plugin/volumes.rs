@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_agent::context::placement::hosts;
+use flocker_agent::context::placement::hosts_for_volumes;
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::SnapshotCommand;
 use flocker_agent::state::docker_volumes::names;
@@ -165,7 +165,7 @@ async fn unmount(cx: &Arc<Context>, volume: VolumeId, id: String) -> Result<Repl
 fn create(cx: &Context, name: Name, options: &BTreeMap<String, String>) -> Result<Reply, String> {
     let wanted = options::read(options)?;
     let region = wanted.region.as_ref().unwrap_or(&cx.node.region);
-    let (hosts, needs) = (hosts(cx, |_| false), Needs::default());
+    let (hosts, needs) = (hosts_for_volumes(cx, |_| false), Needs::default());
     let tier = |it: &Host| tier(it, &needs, Role::Replica);
     let fit = hosts.iter().filter(|it| it.candidate.region == *region && tier(it) != Tier::Unable);
     // This node comes first even if it is marked: its container is about to mount the volume.

@@ -5,5 +5,6 @@ mod controller_selection;
 mod eligibility;
 mod executor;
 mod log_directory;
+mod losses;
 mod one_off;
 mod pending_edits_starts;

@@ -43,7 +43,7 @@ const LEFT_OUT: [(&str, &str); 12] = [
     ),
     ("compose build, compose cp", "they need a real Docker"),
     (
-        "up, demo, ui, identity csr, repair map, context add, context use, context rm",
+        "up, demo, ui, identity csr, repair map, repair pool, context add, context use, context rm",
         "they send no change to an agent",
     ),
     (

@@ -23,7 +23,7 @@ use flocker_tasks::spawn_blocking;
 use super::Context;
 use super::colocation::{self, Colocations};
 use super::nodes::nodes;
-use super::takeover::node_obstacle;
+use super::takeover::{lasting_obstacle, node_obstacle};
 
 pub fn rules_of<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<&'a PlacementRules> {
     view.progress(&service.id)?.spec.rules.as_ref().filter(|it| !it.is_empty())
@@ -116,6 +116,7 @@ pub(crate) fn host(cx: &Context, view: &MapView, candidate: Candidate) -> Host {
     Host {
         labels,
         availability: availability(view, store),
+        has_lost_pool: store == cx.me && cx.health.pool_loss().is_some(),
         capacity: capacity
             .map(|it| Resources { cpu_milli: u64::from(it.cpus) * 1000, memory: it.memory }),
         ..Host::new(candidate, cx.name_of(store))
@@ -212,6 +213,15 @@ pub fn hosts(cx: &Context, counts: impl Fn(&ServiceSpec) -> bool) -> Vec<Host> {
     let mut sites: Vec<Site> = sites.collect();
     reserve(&view, &colocation::all(cx), &mut sites, counts, None);
     sites.into_iter().map(|it| it.host).collect()
+}
+
+/// The same, with what keeps each node from storing a new volume.
+pub fn hosts_for_volumes(cx: &Context, counts: impl Fn(&ServiceSpec) -> bool) -> Vec<Host> {
+    let mut hosts = hosts(cx, counts);
+    for host in hosts.iter_mut().filter(|it| it.obstacle.is_none()) {
+        host.obstacle = lasting_obstacle(cx, host.store());
+    }
+    hosts
 }
 
 pub fn unit(view: &MapView, volume: &VolumeSpec) -> Unit {

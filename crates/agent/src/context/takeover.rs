@@ -125,6 +125,11 @@ pub(crate) fn node_obstacle(cx: &Context, store: StoreId) -> Option<Obstacle> {
     can_take_over(&Contender::new(node.as_ref(), &any), Occasion::Handover).err()
 }
 
+/// Why a node must be given no new volume or replica. A node that has not been probed yet has no such reason.
+pub fn lasting_obstacle(cx: &Context, store: StoreId) -> Option<Obstacle> {
+    node_obstacle(cx, store).filter(|it| !matches!(it, Obstacle::Unresponsive | Obstacle::Stopping))
+}
+
 /// Whether a planned move of the volume to this peer is worth trying.
 pub fn peer_can_receive(cx: &Context, volume: VolumeId, store: StoreId) -> bool {
     peer_can_take_over(cx, (volume, store), Freshness::Empty, Occasion::Handover)

@@ -12,9 +12,12 @@ use flocker_protocol::config::UpOptions;
 use flocker_protocol::config::storage::StorageChoice;
 use flocker_replicate::btrfs::{Backing, POOL_MIN_BYTES, Pool, PoolError, is_btrfs};
 use flocker_replicate::{
-    Backend, BtrfsBackend, DirBackend, DualBackend, ReplicatorConfig, ZfsBackend,
+    Backend, BtrfsBackend, DirBackend, DualBackend, MissingBackend, ReplicatorConfig, ZfsBackend,
 };
 
+pub mod loss;
+
+use self::loss::Site;
 use super::disk_activity::BlockDevices;
 use super::state_dir::engine_config;
 
@@ -33,6 +36,10 @@ pub struct Storage {
     pub shown: String,
     /// The file system that this node mounted for it.
     pub pool: Option<Pool>,
+    /// Where the pool belongs. `None` for substituted storage.
+    pub site: Option<Site>,
+    /// Where the pool should have been, if the node runs without it.
+    pub missing: Option<PathBuf>,
 }
 
 /// How what is stored here is sent to others.
@@ -68,11 +75,10 @@ impl Storage {
         let given = &options.storage;
         let (choice, storage) = match kept {
             Some(kept) if *given == StorageChoice::Auto || *given == kept => {
-                let storage = opening(true).open(&kept)?;
-                return Ok(storage);
+                return opening(true).reopen(&kept);
             }
             Some(kept) => {
-                let Storage { backend, pool, .. } = opening(true).open(&kept)?;
+                let Storage { backend, pool, .. } = opening(true).reopen(&kept)?;
                 let held = backend.volumes()?.len();
                 drop(backend);
                 // The new storage may need the mount point.
@@ -84,7 +90,7 @@ impl Storage {
             None => (given.clone(), opening(false).open(given)?),
         };
         durable::write(&home.join("storage"), VERSION, choice.to_string().as_bytes())?;
-        Ok(storage)
+        Ok(Self { site: Some(opening(false).site(choice)), ..storage })
     }
 
     /// The block devices that hold the volumes. Those of a ZFS pool are unknown.
@@ -98,6 +104,9 @@ impl Storage {
     /// Ends its use: the file system goes with this process, which may still have files of it open.
     pub fn close(pool: Pool) {
         let folder = pool.folder().to_owned();
+        if pool.has_lost_file() {
+            return tracing::warn!(folder = %folder.display(), "the pool has no file, so it stays mounted");
+        }
         if let Err(error) = pool.detach() {
             tracing::info!(folder = %folder.display(), "the volumes stay mounted: {error}");
         }
@@ -134,6 +143,43 @@ fn refuse_change(kept: &StorageChoice, given: &StorageChoice, held: usize) -> Re
 }
 
 impl Opening<'_> {
+    fn site(&self, choice: StorageChoice) -> Site {
+        Site { home: self.home.to_owned(), choice, store: self.store }
+    }
+
+    /// Opens the storage that the node had. If its pool is gone, the node gets a new one on request, or runs without.
+    fn reopen(&self, choice: &StorageChoice) -> Result<Storage> {
+        let site = self.site(choice.clone());
+        if site.is_requested()
+            && let Some(pool) = site.pool_without_file()
+        {
+            pool.detach()?;
+        }
+        let missing = site.missing().filter(|_| site.pool_without_file().is_none());
+        let storage = match missing {
+            None => self.open(choice)?,
+            Some(place) if site.is_requested() => {
+                Opening { kept: false, ..*self }.open(choice).or_else(|error| {
+                    tracing::error!("cannot create a new pool: {error:#}");
+                    self.without_pool(choice, place)
+                })?
+            }
+            Some(place) => self.without_pool(choice, place)?,
+        };
+        site.mark(false);
+        Ok(Storage { site: Some(site), ..storage })
+    }
+
+    fn without_pool(&self, choice: &StorageChoice, place: PathBuf) -> Result<Storage> {
+        let name = if matches!(choice, StorageChoice::Zfs(_)) { "zfs" } else { "btrfs" };
+        let pool = Arc::new(MissingBackend::new(name, place.clone()));
+        let plain = Arc::new(DirBackend::open(self.home.join("plain"))?);
+        let shown = format!("{}, which is missing", place.display());
+        let storage =
+            storage(Arc::new(DualBackend::new(pool, plain)?), self.home.to_owned(), shown, None)?;
+        Ok(Storage { missing: Some(place), ..storage })
+    }
+
     /// The best that this machine has.
     fn best(&self) -> Result<(StorageChoice, Storage)> {
         if rustix::process::geteuid().is_root() {
@@ -178,7 +224,7 @@ impl Opening<'_> {
                 storage(Arc::new(backend), folder, format!("ZFS in {dataset}"), None)
             }
             StorageChoice::Device(device) => {
-                let (label, at) = (format!("flocker-{}", self.store), self.home.join("pool"));
+                let (label, at) = (self.site(choice.clone()).label(), self.home.join("pool"));
                 let pool = self.mount(|| Pool::open_device(device, &label, !self.kept, &at))?;
                 let folder = pool.folder().join("flocker");
                 match self.btrfs(&folder) {
@@ -193,7 +239,7 @@ impl Opening<'_> {
                 }
             }
             StorageChoice::Pool => {
-                let is_new = !self.file().exists();
+                let is_new = !self.kept && !self.file().exists();
                 let pool = self.pool()?;
                 let folder = pool.folder().join("flocker");
                 let backend = match self.check_reservation(&pool).and_then(|()| self.btrfs(&folder))
@@ -214,15 +260,16 @@ impl Opening<'_> {
     }
 
     fn file(&self) -> PathBuf {
-        self.home.join("pool.btrfs")
+        self.site(StorageChoice::Pool).file()
     }
 
     fn pool(&self) -> Result<Pool> {
         let file = self.file();
-        let exists = file.exists();
-        if self.kept && !exists {
-            bail!("{}, which holds this node's volumes, is missing: restore it", file.display());
+        if let Some(pool) = self.site(StorageChoice::Pool).pool_without_file().filter(|_| self.kept)
+        {
+            return Ok(pool);
         }
+        let exists = file.exists();
         let bytes = match self.options.pool_bytes {
             Some(bytes) => bytes,
             None if exists => 0,
@@ -271,10 +318,7 @@ impl Opening<'_> {
                 "{} contains volumes of another node: give each node its own directory",
                 folder.display()
             ),
-            None if self.kept => bail!(
-                "{} has none of this node's volumes: is its file system mounted?",
-                folder.display()
-            ),
+            None if self.kept => bail!("{} has none of this node's volumes", folder.display()),
             None => {}
         }
         let backend = Arc::new(BtrfsBackend::open_with_logs(folder, self.home.join("wal"))?);
@@ -292,7 +336,7 @@ fn storage(
     pool: Option<Pool>,
 ) -> Result<Storage> {
     let kind = Name::new(backend.name())?;
-    Ok(Storage { backend, kind, folder, shown, pool })
+    Ok(Storage { backend, kind, folder, shown, pool, site: None, missing: None })
 }
 
 /// What is free on the folder's disk, in bytes.

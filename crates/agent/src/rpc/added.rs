@@ -46,6 +46,8 @@ pub enum AddedRequest {
     LogDirectories,
     /// A pending edit that stops a service, unless that has had more than so many starts.
     PendingStop(flocker_gossip::map::Amendment, u64),
+    /// This node has lost a replica, so the receiver offers it the newest snapshots again.
+    ReplicaLost(StoreId),
     /// Answered with whether the receiver passes each of these.
     ProbeStorage(Vec<flocker_model::shared::Probe>),
 }

@@ -8,6 +8,8 @@ use flocker_base::sync::locked;
 use flocker_base::{Name, VolumeId};
 use flocker_documents::finding::{Finding, Kind};
 
+use tokio::sync::Notify;
+
 use super::abstentions::Abstentions;
 use super::crashes::CrashHistory;
 use super::oom::OomKills;
@@ -20,6 +22,10 @@ use crate::node::disk_activity::BlockDevices;
 pub struct NodeHealth {
     pub devices: BlockDevices,
     disk: Mutex<Option<String>>,
+    /// What has become of its pool, if that is missing or has lost its file.
+    pool: Mutex<Option<String>>,
+    /// Wakes the task that moves the volumes away.
+    pub pool_lost: Notify,
     clock: Mutex<Option<String>>,
     /// What was last found wrong with the disks below the volumes, for a person to mend. It keeps the node
     /// from nothing.
@@ -53,13 +59,14 @@ impl NodeHealth {
 
     /// Why this node must not take volumes over.
     pub fn fault(&self) -> Option<String> {
-        [&self.disk, &self.clock].into_iter().find_map(|fault| locked(fault).clone())
+        [&self.pool, &self.disk, &self.clock].into_iter().find_map(|fault| locked(fault).clone())
     }
 
     /// What the checks have found, the worst first.
     fn faults(&self) -> impl Iterator<Item = (Kind, String)> {
+        let disk = if self.pool_loss().is_some() { &self.pool } else { &self.disk };
         let all = [
-            (Kind::DiskFailed, &self.disk),
+            (Kind::DiskFailed, disk),
             (Kind::ClockDrift, &self.clock),
             (Kind::PoolUnreserved, &self.unreserved),
             (Kind::PoolDegraded, &self.trouble),
@@ -78,6 +85,19 @@ impl NodeHealth {
     pub(crate) fn complaint(&self) -> Option<String> {
         let said: Vec<String> = self.faults().map(|(_, why)| why).collect();
         (!said.is_empty()).then(|| said.join("; "))
+    }
+
+    pub fn pool_loss(&self) -> Option<String> {
+        locked(&self.pool).clone()
+    }
+
+    /// Returns whether that is news.
+    pub fn set_pool_loss(&self, loss: Option<&str>) -> bool {
+        let before = std::mem::replace(&mut *locked(&self.pool), loss.map(str::to_owned));
+        if before.is_none() && loss.is_some() {
+            self.pool_lost.notify_one();
+        }
+        before.as_deref() != loss
     }
 
     pub fn set_clock(&self, wrong: Option<String>) {

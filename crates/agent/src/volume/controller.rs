@@ -30,10 +30,10 @@ use super::failover::foreseen;
 use super::hooks::HookState;
 use super::observe::observe;
 use super::queue::{Next, WorkQueue};
-use super::reconcile::{Lease, Released, Step, Tries, next_step};
+use super::reconcile::{Lease, ObservedState, Released, Step, Tries, next_step};
 use super::repair::{self, RepairPlanner};
 use super::triggers::Triggers;
-use super::{election_events, executor, services, sole_voter};
+use super::{election_events, executor, lost_copy, presence, services, sole_voter};
 use crate::context::error::StepError;
 use crate::context::takeover::abstains;
 use crate::context::{Context, barrier};
@@ -118,6 +118,11 @@ pub async fn run(
     let (wake, leases) = (Arc::clone(&state.cx.wake), state.cx.leases.clone());
     // What an earlier run of this loop owed is found again.
     state.cx.replicator.set_duties(Vec::new());
+    // A copy that has gone back must get no snapshot, which would hide that.
+    if stop.run_until_cancelled(presence::check_masters(&state.cx)).await.is_none() {
+        return Ok(());
+    }
+    presence::publish(&state.cx).await;
     let mut map = state.cx.map.watch();
     let mut exits = state.cx.engine.exits();
     let mut catching_up = catch_up(Arc::clone(&state.cx)).boxed().fuse();
@@ -299,6 +304,9 @@ impl Controller {
         let tries = self.tries(spec.id);
         let lease = cx.lease(spec.id);
         let observed = observe(&cx, spec, placement.as_ref(), service, lease.as_ref(), tries);
+        if let Some(next) = self.step_aside(&observed) {
+            return next;
+        }
         self.prepare_takeover(spec.id, foreseen(&observed));
         let is_member = votes_alone(&cx.map_view(), spec.id);
         let step = if is_member { sole_voter::next_step(&observed) } else { next_step(&observed) };
@@ -365,6 +373,20 @@ impl Controller {
         Next::Event
     }
 
+    /// Starts what a master does about its lost copy, if it has one.
+    fn step_aside(&mut self, observed: &ObservedState<'_>) -> Option<Next> {
+        let (presence, spec) = (&self.cx.volumes.presence, observed.spec);
+        presence.loss(spec.id)?;
+        let is_mounted = self.cx.docker_volumes.has_mounted(spec.id);
+        let action = lost_copy::next_action(observed, presence.is_accepted(spec.id), is_mounted)?;
+        if action == lost_copy::Action::Wait {
+            return Some(Next::At(observed.now + PASS_EVERY));
+        }
+        let spec = spec.clone();
+        self.spawn(spec.id, move |cx| async move { lost_copy::run(&cx, &spec, action).await });
+        Some(Next::Event)
+    }
+
     /// Prepares the volume's services once for the epoch under which this node expects to take it over.
     fn prepare_takeover(&mut self, volume: VolumeId, expected: Option<Epoch>) {
         match expected {
@@ -381,11 +403,13 @@ impl Controller {
         let retry = self.retries.get(&volume).copied().unwrap_or_default();
         let held = self.cx.holds(volume);
         let failed = self.unwritable.get(&volume).filter(|(epoch, _)| Some(*epoch) == held);
+        let presence = &self.cx.volumes.presence;
+        let is_lost = presence.loss(volume).is_some() && !presence.is_accepted(volume);
         Tries {
             retry_at: retry.at,
             discard_at: self.kept.get(&volume).copied().unwrap_or_default(),
             failures: failed.map_or(0, |(_, failures)| *failures),
-            unable: abstains(&self.cx, volume, !self.triggers.has_room()),
+            unable: is_lost || abstains(&self.cx, volume, !self.triggers.has_room()),
             disk_dead: self.cx.health.is_disk_dead(),
         }
     }

@@ -14,7 +14,9 @@ use flocker_tasks::spawn_blocking;
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
-use super::{emptying, handover, log_directory, replica_gc, rewinds, services, staging, storage};
+use super::{
+    emptying, handover, log_directory, presence, replica_gc, rewinds, services, staging, storage,
+};
 use crate::context::Context;
 use crate::context::error::StepError;
 use crate::context::replicas::failover_candidates;
@@ -117,10 +119,17 @@ async fn keep_unreplicated(
         if !backend.exists(id)? {
             return Ok(None);
         }
-        if is_replaced && !expects_stream {
-            ensure_branch(&*backend, id, &keep, guid)?;
+        let demoted = backend.reset_lost_live(id, &keep).and_then(|()| {
+            if is_replaced && !expects_stream {
+                ensure_branch(&*backend, id, &keep, guid)?;
+            }
+            backend.demote(id, &keep)
+        });
+        match demoted {
+            // No branch can be made of it.
+            Err(BackendError::Damaged { .. }) => backend.set_aside(id, &keep).map(|()| None),
+            other => other,
         }
-        backend.demote(id, &keep)
     })
     .await??;
     if let Some(branch) = kept {
@@ -131,7 +140,10 @@ async fn keep_unreplicated(
         );
     }
     cx.volumes.promoted.clear(volume.id)?;
-    cx.replicator.refresh(volume.id).await?;
+    cx.volumes.presence.forget(volume.id);
+    if cx.replicator.refresh(volume.id).await?.is_none() {
+        cx.leases.clear_local_head(volume.id);
+    }
     Ok(())
 }
 
@@ -211,6 +223,13 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     let volume = spec.id;
     still_held(cx, volume, epoch)?;
     let former = cx.volumes.promoted.epoch(volume);
+    if !presence::check(cx, volume).await? {
+        if former.is_none() {
+            // The voters have judged a snapshot that is not here.
+            cx.leases.release(volume, None).await?;
+        }
+        return Ok(());
+    }
     let knows_nothing = former.is_none() && cx.replicator.head(volume).is_none();
     let backend = Arc::clone(&cx.backend);
     let is_there = spawn_blocking(move || backend.exists(volume)).await??;
@@ -275,6 +294,9 @@ async fn start(
     {
         // The target may take over at any time, and would lack what the member wrote here.
         cx.leases.release(volume, Some(target)).await?;
+        return Ok(());
+    }
+    if !presence::check(cx, volume).await? {
         return Ok(());
     }
     let unused = cx.docker_volumes.unused(&cx.name, spec);

@@ -1,6 +1,6 @@
 //! Collects a volume's observed state from the map, the leases and this node.
 
-use flocker_base::{Epoch, StoreId};
+use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::LeaseView;
 use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
 use flocker_records::{ensembles, shared_storage};
@@ -44,6 +44,8 @@ pub fn observe<'a>(
         },
         _ => Released::No,
     };
+    let is_abandoned = lost_elsewhere(cx, spec.id) && released != Released::ToMe;
+    let released = if is_abandoned { Released::ToAnyone } else { released };
     let (released, tries) = as_member(cx, spec, placement, vote, (released, tries));
     let master_silent = is_silent(cx.me, cx.is_live(last_master), vote);
     let is_vacant = master_silent || released == Released::ToAnyone;
@@ -82,6 +84,11 @@ pub fn observe<'a>(
         rank: rank(cx, spec, last_master, replicas, is_vacant)
             .saturating_add(u32::try_from(last).unwrap_or(u32::MAX)),
     }
+}
+
+/// Whether another node was the last master, and has lost its copy. A replica that does not vote hears of no release.
+fn lost_elsewhere(cx: &Context, volume: VolumeId) -> bool {
+    cx.lost_copy(volume).is_some_and(|(node, _)| node != cx.me) && cx.holds(volume).is_none()
 }
 
 fn can_run(cx: &Context, service: &ServiceSpec) -> bool {
@@ -172,7 +179,6 @@ fn is_silent(me: StoreId, lives: bool, vote: Option<&LeaseView>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flocker_base::VolumeId;
     use flocker_gossip::model::VoterConfig;
 
     use super::*;

@@ -20,7 +20,7 @@ use super::announce;
 use crate::context::error::StepError;
 use crate::context::nodes::nodes;
 use crate::context::placement::{host, replica_counts, sibling_masters, volume_rules};
-use crate::context::takeover::peer_can_take_over;
+use crate::context::takeover::{lasting_obstacle, peer_can_take_over};
 use crate::context::{Context, colocation};
 use crate::state::replacement::Replacement;
 
@@ -77,6 +77,7 @@ impl RepairPlanner {
         }
         let mesh = Mesh::with_hosts(nodes(cx), self.replace_after, |it| Host {
             replicas: self.counts.0.get(&it.store).copied().unwrap_or(0),
+            obstacle: lasting_obstacle(cx, it.store),
             ..host(cx, &view, it.clone())
         });
         let replacement = *locked(&cx.volumes.replacement);

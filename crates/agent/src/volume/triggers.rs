@@ -8,7 +8,7 @@ use flocker_base::sync::locked;
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::membership::Liveness;
-use flocker_records::annotations::{ISOLATION_LIFTED, MIRROR};
+use flocker_records::annotations::{ISOLATION_LIFTED, LOST_COPY, MIRROR};
 use flocker_replicate::{Heads, VolumeProgress};
 
 use super::diff;
@@ -40,6 +40,7 @@ impl Triggers {
             }
             if ISOLATION_LIFTED.all(&self.map).ne(ISOLATION_LIFTED.all(&map))
                 || MIRROR.digest(&self.map) != MIRROR.digest(&map)
+                || LOST_COPY.digest(&self.map) != LOST_COPY.digest(&map)
             {
                 queue.concern_all();
             }

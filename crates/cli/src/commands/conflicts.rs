@@ -103,11 +103,14 @@ pub(crate) struct PendingDrop {
 pub(crate) enum Repair {
     /// Remove damaged records from a stopped node's placement map.
     #[command(long_about = conflicts::REPAIR_MAP, after_long_help = conflicts::repair_map())]
-    Map(RepairMap),
+    Map(RepairArgs),
+    /// Give a node that has lost its pool a new, empty one.
+    #[command(long_about = conflicts::REPAIR_POOL, after_long_help = conflicts::repair_pool())]
+    Pool(RepairArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RepairMap {
+pub(crate) struct RepairArgs {
     /// The node's state directory [default: /var/lib/flocker, or ~/.local/state/flocker].
     #[arg(long, env = "FLOCKER_STATE_DIR", hide_env_values = true, value_name = "DIR")]
     state_dir: Option<PathBuf>,
@@ -239,7 +242,44 @@ pub(crate) fn repair(
     command: Repair,
     agent: &dyn LocalAgent,
 ) -> Result<(), Ended> {
-    let Repair::Map(args) = command;
+    match command {
+        Repair::Map(args) => repair_map(context, args, agent),
+        Repair::Pool(args) => repair_pool(context, args, agent),
+    }
+}
+
+/// The result of `flocker repair pool`.
+#[derive(serde::Serialize)]
+struct PoolRequested {
+    state_dir: PathBuf,
+}
+
+impl flocker_api::Schema for PoolRequested {
+    const SCHEMA: &'static str = "flocker.pool-requested/1";
+}
+
+fn repair_pool(context: &Context, args: RepairArgs, agent: &dyn LocalAgent) -> Result<(), Ended> {
+    let state_dir = args.state_dir.unwrap_or_else(defaults::state_dir);
+    if !args.yes {
+        let question = format!(
+            "Give the node in {} a new, empty pool? What only its lost pool had is gone for good.",
+            state_dir.display()
+        );
+        confirm(context, &question)?;
+    }
+    agent.request_pool(&state_dir)?;
+    if context.json() {
+        return output::document(PoolRequested { state_dir });
+    }
+    if context.quiet() {
+        return Ok(());
+    }
+    output::result(
+        "a new pool is requested: the agent restarts to create it; see 'flocker status'\n",
+    )
+}
+
+fn repair_map(context: &Context, args: RepairArgs, agent: &dyn LocalAgent) -> Result<(), Ended> {
     let folder = args.state_dir.unwrap_or_else(defaults::state_dir);
     if !args.yes {
         confirm(

@@ -40,6 +40,14 @@ stays in the list with the reason until you drop it.";
 pub(crate) const PENDING_DROP: &str = "\
 Discards a queued or refused edit. Nothing else changes.";
 
+pub(crate) const REPAIR_POOL: &str = "\
+Gives a node a new, empty pool after status has reported that its pool is missing, or that the pool's \
+file was deleted or replaced. Run it on that node. The agent restarts, creates the pool in the same \
+place, and receives its replicas again. A device must be blank, and a ZFS pool must be created first.
+
+A pool that has lost its file can still be read until then, so first move or export the volumes that \
+are left on the node. No service starts on an empty volume because of this command.";
+
 pub(crate) const REPAIR_MAP: &str = "\
 Removes damaged records from the placement map when they prevent a node's agent from starting. \
 Readable records are kept and dropped records are listed; the next 'flocker up' fetches them from \
@@ -103,6 +111,10 @@ pub(crate) fn pending_ls() -> String {
 
 pub(crate) fn pending_drop() -> String {
     page(&[("Discard an edit:", "flocker pending drop 3")], &[NoAgent, NotFound])
+}
+
+pub(crate) fn repair_pool() -> String {
+    page(&[("Replace a pool whose disk has failed:", "flocker repair pool")], &[FileMissing])
 }
 
 pub(crate) fn repair_map() -> String {

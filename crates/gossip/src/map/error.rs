@@ -133,7 +133,7 @@ pub enum MapError {
     /// The disk has too little room for a change to be begun safely.
     #[error(
         "the state directory's disk has {} MiB free, but changing the map requires {} MiB: free \
-         some space; nothing was changed",
+         some space, or inodes if it has none left; nothing was changed",
         free >> 20,
         needed >> 20
     )]

@@ -25,6 +25,8 @@ pub struct Host {
     pub availability: Availability,
     /// Why it cannot take any volume over now.
     pub obstacle: Option<Obstacle>,
+    /// Its volumes can still be read, but not after its next reboot. Only the node itself knows that.
+    pub has_lost_pool: bool,
     /// `None` if it is not known. Reservations are then not checked.
     pub capacity: Option<Resources>,
     /// What its services reserve.
@@ -42,6 +44,7 @@ impl Host {
             labels: BTreeMap::new(),
             availability: Availability::Active,
             obstacle: None,
+            has_lost_pool: false,
             capacity: None,
             reserved: Resources::default(),
             replicas: 0,
@@ -178,6 +181,8 @@ pub enum Role {
 pub enum Refusal {
     #[error("{0}")]
     Obstacle(Obstacle),
+    #[error("has lost the file of its pool")]
+    LostPool,
     #[error("is a witness")]
     Witness,
     #[error("has no responding Docker daemon")]

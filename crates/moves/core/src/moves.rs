@@ -202,6 +202,9 @@ impl Cluster {
 /// Why a service must leave its node, if it must.
 pub fn must_leave(host: &Host, rules: &PlacementRules) -> Option<Refusal> {
     let is_drained = host.availability >= Availability::Drained;
+    if host.has_lost_pool {
+        return Some(Refusal::LostPool);
+    }
     host.meets(rules).err().or_else(|| is_drained.then_some(Refusal::Marked(host.availability)))
 }
 

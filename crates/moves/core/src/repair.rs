@@ -152,7 +152,8 @@ impl Mesh {
         let mut mesh = Self { nodes, hosts, grace, stamp: 0 };
         let mut hasher = DefaultHasher::new();
         for host in &mesh.hosts {
-            (&host.name, &host.labels, discriminant(&host.availability)).hash(&mut hasher);
+            (&host.name, &host.labels, discriminant(&host.availability), host.obstacle.is_some())
+                .hash(&mut hasher);
         }
         for Node { candidate, presence, room: _ } in &mesh.nodes {
             let Candidate { store, region, zone, load: _, storage, docker, witness } = candidate;

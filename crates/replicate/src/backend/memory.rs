@@ -338,6 +338,26 @@ impl Backend for MemoryBackend {
         self.with(volume, |memory| Ok(memory.writable.then(|| self.folder(volume))))
     }
 
+    fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
+        self.with(volume, |memory| match self.folder(volume) {
+            live if !live.exists() => Err(crate::fs::remains::lost(&live, "it is missing")),
+            _ => Ok(memory.line.last().map(|kept| kept.info.head)),
+        })
+    }
+
+    fn reset_lost_live(&self, volume: VolumeId, _keep: &Keep) -> Result<()> {
+        self.with(volume, |memory| {
+            let live = self.folder(volume);
+            if live.exists() {
+                return Ok(());
+            }
+            fs::create_dir(&live).map_err(|e| BackendError::io("create", live, e))?;
+            memory.writable = false;
+            memory.log = None;
+            self.bring(volume, memory)
+        })
+    }
+
     fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {
         self.with(volume, |memory| Ok(self.note_split(volume, memory, directory)))
     }

@@ -224,9 +224,7 @@ impl Volume {
                 break partial.check_end(&buffer[used..held]).map_err(|why| self.bad(why))?;
             }
             if partial.at >= check_at {
-                let whole = reserve::pool_space(&receiving)?.total();
-                let free = pool::space(&receiving)?.free_bytes;
-                check_at = partial.at + reserve::next_step(free, whole, &receiving)?;
+                check_at = partial.at + reserve::next_step(pool::space(&receiving)?, &receiving)?;
             }
             (held, partial.at) = (held + read, partial.at + read as u64);
             behind.wrote(read);

@@ -132,6 +132,21 @@ impl Pool {
         Ok(pool)
     }
 
+    /// The pool that is still mounted at this folder, although its file was deleted, moved or replaced.
+    #[must_use]
+    pub fn without_file(file: &Path, folder: &Path) -> Option<Self> {
+        let pool = Self { source: Source::File(file.to_owned()), folder: folder.to_owned() };
+        pool.has_lost_file().then_some(pool)
+    }
+
+    /// Whether it is mounted from a file that is no longer at its path. Its data is gone once it is unmounted.
+    #[must_use]
+    pub fn has_lost_file(&self) -> bool {
+        let Source::File(file) = &self.source else { return false };
+        let device = mounted_at(&self.folder).ok().flatten();
+        device.is_some_and(|device| backing_file(&device).is_some() && !backs(&device, file))
+    }
+
     /// Grows the pool to the size of its device.
     fn grown(self) -> Result<Self, PoolError> {
         run("btrfs", "btrfs-progs", "grow", &self.folder, &|command| {

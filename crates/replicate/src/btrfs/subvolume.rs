@@ -26,6 +26,14 @@ fn place(path: &Path) -> io::Result<(File, &str)> {
     }
 }
 
+/// Whether a subvolume begins at this path.
+pub(super) fn is_subvolume(path: &Path) -> Result<bool> {
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        found => Ok(found.map_err(failed("inspect", path))?.ino() == TOP),
+    }
+}
+
 /// Makes an empty one, durably.
 pub(super) fn create(path: &Path) -> Result<()> {
     failpoint::point("create a subvolume")

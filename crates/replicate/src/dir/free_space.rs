@@ -17,7 +17,7 @@ use crate::fs::reserve::{self, Room};
 impl Volume {
     /// Brings a standing live folder up to the newest snapshot, unless it would take more than the disk has.
     pub(crate) fn follow(&self) -> Result<()> {
-        self.follow_alone(&mut self.work(), reserve::room)
+        self.follow_alone(&mut self.work(), reserve::replica_room)
     }
 
     pub(super) fn follow_alone(&self, work: &mut Work, room: Room) -> Result<()> {

@@ -93,12 +93,11 @@ impl Volume {
         }
         let left = header.length.saturating_sub(offset);
         // A small one may be what frees some.
-        if left > reserve::STEP
-            && let Err(full) = reserve::has_room(&self.path("incoming"), left)
-        {
+        let path = self.path("incoming");
+        if left > reserve::STEP && reserve::replica_room(&path)? < left {
             // What has come of it takes room that others need.
             self.forget_part()?;
-            return Err(full);
+            return Err(BackendError::Full { action: "write more to", path });
         }
         if offset == 0 {
             self.begin(header)?;

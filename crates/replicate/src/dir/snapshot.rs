@@ -63,6 +63,7 @@ impl Volume {
         let mut work = self.work();
         self.end_roll_back(&mut work)?;
         let state = self.writable()?;
+        self.check_live()?;
         let newest = state.newest();
         if let Some(newest) = newest.filter(|newest| newest.info.head.epoch > epoch) {
             let newest = newest.info.head.epoch;

@@ -23,6 +23,7 @@ use super::capture::{Cached, settled};
 use super::chunk::ChunkHash;
 use super::manifest::{self, Manifest, own};
 use super::outgoing::Plan;
+use super::presence::Identity;
 use super::state::{Live, State};
 use super::store::{ChunkStore, Reader};
 use super::tree::Kind;
@@ -54,6 +55,8 @@ pub(crate) struct Volume {
     pub(super) damaged: Mutex<Vec<Head>>,
     /// Whether the links and attributes of special files are recorded.
     pub(super) current_format: Arc<AtomicBool>,
+    /// The live folder, as this process has found it first.
+    pub(super) live_identity: Mutex<Option<Identity>>,
 }
 
 /// What one operation at a time may touch.
@@ -132,6 +135,7 @@ impl Volume {
             measured: Mutex::default(),
             damaged: Mutex::default(),
             current_format,
+            live_identity: Mutex::default(),
         })
     }
 

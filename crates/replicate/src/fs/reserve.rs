@@ -23,6 +23,11 @@ pub(crate) fn room(path: &Path) -> Result<u64> {
     Ok(above_floor(free, all))
 }
 
+/// What a replica may take: it leaves the pool's reserve to the node's own services.
+pub(crate) fn replica_room(path: &Path) -> Result<u64> {
+    Ok(pool_space(path)?.room_for_replicas())
+}
+
 /// All that there is, for what a service waits for.
 pub(crate) fn all_room(path: &Path) -> Result<u64> {
     Ok(of_disk(path)?.0)
@@ -43,8 +48,8 @@ fn of_disk(path: &Path) -> Result<(u64, u64)> {
 }
 
 /// How much an incoming stream may write before the pool is measured again. An error if the pool is too full.
-pub(crate) fn next_step(free: u64, total: u64, path: &Path) -> Result<u64> {
-    match above_floor(free, total) {
+pub(crate) fn next_step(pool: PoolSpace, path: &Path) -> Result<u64> {
+    match pool.room_for_replicas() {
         0 => Err(BackendError::Full { action: "write more to", path: path.to_owned() }),
         room => Ok((room / 16).clamp(STEP, MAX_STEP)),
     }

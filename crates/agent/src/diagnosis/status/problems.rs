@@ -64,7 +64,7 @@ fn about_nodes(sources: &Sources) -> Vec<Finding> {
         if report.disk_full {
             let text = format!(
                 "the disk of node {node} is full: it cannot take over volumes or store changes to \
-                 the placement map"
+                 the placement map; it lacks bytes or inodes, or is read-only"
             );
             found.push(Finding::critical(Kind::DiskFull.of_node(&node), text));
         }

@@ -77,7 +77,8 @@ impl Controller {
 
     /// What this node owes the volume's replicas, if it is its working master.
     fn duty(&self, spec: &VolumeSpec) -> Option<(Duty, Vec<ServiceId>)> {
-        let epoch = self.cx.writable_epoch(spec.id)?;
+        let is_whole = self.cx.volumes.presence.loss(spec.id).is_none();
+        let epoch = self.cx.writable_epoch(spec.id).filter(|_| is_whole)?;
         let placement = self.cx.placement(spec.id);
         let cx = &self.cx;
         let others =

@@ -75,6 +75,8 @@ pub async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted
         gone = ?request.gone,
         "promotion of this replica was requested"
     );
+    let _acceptance =
+        cx.volumes.presence.loss(volume.id).map(|_| cx.volumes.presence.accept(volume.id));
     let outcome = match (&voters, &request.gone) {
         (Some(voters), None) => Box::pin(depose::force(cx, volume.id, voters)).await,
         _ => Box::pin(cx.leases.promote(volume.id, voters.clone())).await,
@@ -82,6 +84,12 @@ pub async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted
     let epoch = outcome.map_err(|why| refused(cx, &request, &why))?;
     tell(cx, &request, epoch, forced);
     cx.wake.for_volume(volume.id);
+    let is_whole = || cx.volumes.presence.loss(volume.id).is_none().then_some(());
+    if cx.local_changes().until(SERVE_TIMEOUT, is_whole).await.is_none() {
+        let text =
+            format!("volume {name} was not promoted: {} cannot use what is left of it", cx.name);
+        return Err(ApiError::internal(text).hint("see flocker status, and that node's log"));
+    }
     let service = cx.service_of(volume.id);
     let mut serving = None;
     if let Some(service) = service {

@@ -56,6 +56,7 @@ pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Resul
             () = stop.cancelled() => return Ok(()),
             Some(ended) = moves.join_next() => ended?,
             () = cx.next_round(LOOK_EVERY, move |view| seen != Some(view.root())) => {}
+            () = cx.health.pool_lost.notified() => seen = None,
         }
         let root = cx.map.root();
         if seen == Some(root) || cx.shutting_down.load(Relaxed) || cx.removed.is_set() {

@@ -13,6 +13,7 @@ use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_placement::eligibility::{Host, Refusal, Role, eligible};
+use flocker_placement::takeover::Obstacle;
 use flocker_plan::model::Decode as _;
 use flocker_records::annotations::START_EMPTY;
 use flocker_records::{ensembles, groups};
@@ -74,7 +75,7 @@ pub async fn run(cx: &Arc<Context>, mut request: ReplaceRequest) -> Result<Promo
 
 fn require_lost(cx: &Context, member: &Name, volume: &VolumeSpec) -> Result<(), ApiError> {
     let last = depose::last_node(cx, volume);
-    if !cx.is_live(last) {
+    if !cx.is_live(last) || cx.lost_copy(volume.id).is_some() {
         return Ok(());
     }
     let view = cx.map_view();
@@ -116,6 +117,7 @@ fn choose_target(
     let kept = emptying::kept_part(&view, member);
     let check = |host: &Host| match eligible(host, &needs, Role::Service) {
         _ if !cx.is_live(host.store()) => Err("is down".to_owned()),
+        _ if matches!(host.obstacle, Some(Obstacle::Fault(_))) => Err("is unhealthy".to_owned()),
         _ if unit.replicas.contains(&host.store()) => Ok(()),
         _ if !request.empty || kept.is_some() => {
             Err(format!("has no replica of volume {}", volume.name))
@@ -129,8 +131,15 @@ fn choose_target(
         .filter(|host| request.node.as_ref().is_none_or(|node| *node == host.name));
     let order = placement::takeover_order(cx, volume.id);
     // Release 0.3 cannot take a volume from its only voter.
+    // A node that has lost only the data keeps its member.
+    let home = cx.lost_copy(volume.id).filter(|_| request.empty).map(|(node, _)| node);
     let rank = |node: &StoreId| {
-        (lacks(cx, *node, Capability::Operations), order(*node), !unit.replicas.contains(node))
+        (
+            lacks(cx, *node, Capability::Operations),
+            Some(*node) != home,
+            order(*node),
+            !unit.replicas.contains(node),
+        )
     };
     let able = meant.clone().filter(|host| check(host).is_ok());
     if let Some(best) = able.map(Host::store).min_by_key(rank) {

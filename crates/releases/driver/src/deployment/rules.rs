@@ -6,7 +6,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::require_upgraded;
 use flocker_agent::context::colocation::{self, Deploying};
 use flocker_agent::context::error::of_map;
-use flocker_agent::context::placement::{self, cluster, hosts, last_move, needs_of, rules_of};
+use flocker_agent::context::placement::{self, cluster, last_move, needs_of, rules_of};
 use flocker_api::{ApiError, ChangeKind, ChangedRecord, DeployReply, ErrorCode, FieldChange};
 use flocker_base::Name;
 use flocker_base::sync::locked;
@@ -64,7 +64,7 @@ pub fn placer(
         it.near.iter().chain(&it.apart).chain(&it.region_of).flat_map(move |other| [name, other])
     });
     let nodes = related.map(|it| (it.clone(), placement::nodes_of(&view, it))).collect();
-    let hosts = hosts(cx, counts);
+    let hosts = placement::hosts_for_volumes(cx, counts);
     let lacking_storage = locked(&cx.fetches.lacking_storage).clone();
     let mut placer = Placer {
         hosts,

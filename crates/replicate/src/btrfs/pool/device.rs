@@ -56,6 +56,12 @@ impl Pool {
         pool.mount()?;
         pool.grown()
     }
+
+    /// Whether this block device exists, and has the pool with this label.
+    #[must_use]
+    pub fn is_on_device(device: &Path, label: &str) -> bool {
+        has_label(device, label).unwrap_or(false)
+    }
 }
 
 fn refused(device: &Path, why: &str) -> PoolError {
