@@ -97,6 +97,7 @@ step_operations() {
   scripts/checks/nginx-paths
   scripts/checks/guide
   scripts/checks/runbooks
+  scripts/checks/runbooks smaller
   scripts/checks/hosts
   scripts/checks/address
   scripts/checks/reboot "$FLOCKER_BIN"

@@ -14,6 +14,7 @@ use flocker_agent::secrets;
 use flocker_agent::state::operation_records::Kind;
 use flocker_base::Name;
 use flocker_gossip::model::ProjectSpec;
+use flocker_moves::migration::pinned;
 use flocker_moves::migration::start::{mounted, resolve_move};
 use flocker_moves::migration::{connections, estimate, promote};
 use flocker_moves::requests::moves::move_service;
@@ -171,6 +172,10 @@ impl Operations for AgentOperations {
         Box::pin(promote::run(&self.cx, request)).await
     }
 
+    async fn promote_allowing_empty(&self, request: PromoteRequest) -> Result<Promoted, ApiError> {
+        Box::pin(promote::run_with(&self.cx, request, pinned::EmptyPaths::Allow)).await
+    }
+
     async fn events(&self, query: EventQuery) -> Result<EventList, ApiError> {
         Ok(self.cx.events.after(query.after, query.wait()).await)
     }
@@ -208,6 +213,7 @@ impl Operations for AgentOperations {
         let cx = &self.cx;
         lookup::require_member(cx)?;
         let spec = find_service(cx, &request.service)?;
+        pinned::require_live_master(cx, mounted(&spec)?, &request.to)?;
         let Some(master) = remote_master(cx, mounted(&spec)?) else {
             return Box::pin(estimate::forecast(cx, &resolve_move(cx, &request)?)).await;
         };

@@ -1,5 +1,6 @@
 //! The parts of a machine that a simulation replaces.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use flocker_agent::node::program::ProgramRunner;
@@ -30,6 +31,8 @@ pub struct Platform {
     pub programs: Option<Arc<dyn ProgramRunner>>,
     /// Replaces the network interfaces that floating addresses are put on.
     pub interfaces: Option<Arc<dyn Interfaces>>,
+    /// The directory in which the agent looks for services' host paths.
+    pub(crate) host_root: PathBuf,
     /// Stops the agent as SIGTERM does.
     pub shutdown: CancellationToken,
     #[cfg(test)]
@@ -58,6 +61,7 @@ impl Default for Platform {
             backup_store: None,
             programs: None,
             interfaces: None,
+            host_root: "/".into(),
             shutdown: CancellationToken::new(),
             #[cfg(test)]
             members: None,

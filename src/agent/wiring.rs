@@ -14,6 +14,7 @@ use flocker_agent::node::certificate::Certificate;
 use flocker_agent::node::control_plane::{ControlPlane, in_use};
 use flocker_agent::node::data_dialer::DataDialer;
 use flocker_agent::node::data_thread::DataThread;
+use flocker_agent::node::host_paths::HostPaths;
 use flocker_agent::node::image_store::ImageStore;
 use flocker_agent::node::proxy_config;
 use flocker_agent::node::removed::RemovedFlag;
@@ -86,6 +87,7 @@ pub(crate) async fn build_context(
         host: address::service_address(options.bind),
         started: clock.boot(),
         state_directory: state_dir.folder.clone(),
+        host_paths: HostPaths::below(platform.host_root.clone()),
     };
     let volumes = VolumeState {
         locks: locks::VolumeLocks::new(Arc::clone(&wake)),

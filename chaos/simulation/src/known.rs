@@ -46,9 +46,6 @@ const ALL: &[KnownFault] = &[
         &["drill: the advised"], &["route add http://copy.test site' had exit 2"]),
     known("a route stays closed after its rule has gone with another release", &[Check::Converges],
         &["rejects clients of http://shop.test/old"], &["its service has no readable rule for it"]),
-    // Machines.
-    known("a node of three cannot be drained for removal, even with the advised --partial", ADVICE,
-        &["cannot be drained for removal"], &["--for-removal --partial' had exit 9"]),
 ];
 
 pub(crate) fn find(check: Check, text: &str) -> Option<&'static str> {

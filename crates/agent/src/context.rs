@@ -35,6 +35,7 @@ pub mod colocation;
 pub mod edits;
 pub mod error;
 mod groups;
+pub mod host_paths;
 pub mod images;
 pub mod lookup;
 pub mod nodes;
@@ -56,6 +57,7 @@ use crate::node::bundle_store::BundleStore;
 use crate::node::certificate::Certificate;
 use crate::node::data_dialer::DataDialer;
 use crate::node::docker::DockerStatus;
+use crate::node::host_paths::HostPaths;
 use crate::node::image_store::ImageStore;
 use crate::node::removed::RemovedFlag;
 use crate::state::docker_volumes::DockerVolumes;
@@ -138,6 +140,7 @@ pub struct LocalNode {
     /// When this agent started.
     pub started: BootTime,
     pub state_directory: PathBuf,
+    pub host_paths: HostPaths,
 }
 
 /// The volume controller's state.

@@ -3,6 +3,7 @@
 
 pub mod ensembles;
 pub mod examination;
+mod host_paths;
 pub mod image_copies;
 pub mod legacy;
 pub mod lifecycle;

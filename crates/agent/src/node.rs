@@ -14,6 +14,7 @@ pub mod detour;
 pub mod disk_activity;
 pub mod docker;
 mod external_ca;
+pub mod host_paths;
 pub mod image_store;
 mod last_contact;
 pub mod map_repair;

@@ -172,6 +172,17 @@ impl Client {
         self.call(Method::POST, "/v1/promotions", Some(request), Effect::Changes).await
     }
 
+    /// The same, even if the node has no files in a host path that a service of the volume writes to.
+    ///
+    /// # Errors
+    /// As [`Self::promote`].
+    pub async fn promote_allowing_empty(
+        &self,
+        request: &PromoteRequest,
+    ) -> Result<Promoted, ApiError> {
+        self.call(Method::POST, "/v1/promotions/empty", Some(request), Effect::Changes).await
+    }
+
     /// Exports a snapshot or a branch and tells of each step. Dropping the future leaves it running.
     ///
     /// # Errors

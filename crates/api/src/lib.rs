@@ -261,6 +261,11 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Makes a copy of a volume its master because a person says so.
     async fn promote(&self, request: PromoteRequest) -> Result<Promoted, ApiError>;
 
+    /// The same, even if the node has no files in a host path that a service of the volume writes to.
+    async fn promote_allowing_empty(&self, request: PromoteRequest) -> Result<Promoted, ApiError> {
+        self.promote(request).await
+    }
+
     /// What happened, as this node saw it; waits for news if asked to and there are none.
     async fn events(&self, query: EventQuery) -> Result<EventList, ApiError>;
 

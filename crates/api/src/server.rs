@@ -167,7 +167,8 @@ fn router(server: Arc<Server>) -> Router {
         .route("/v1/moves", post(moves::<false>))
         .route("/v1/moves/forced", post(moves::<true>))
         .route("/v1/exports", post(exports))
-        .route("/v1/promotions", post(promotions))
+        .route("/v1/promotions", post(promotions::<false>))
+        .route("/v1/promotions/empty", post(promotions::<true>))
         .route("/v1/events", get(events))
         .route("/v1/map", post(map))
         .route("/v1/version", get(version))
@@ -252,13 +253,20 @@ async fn exports(State(server): Shared, request: Request) -> Response {
     })
 }
 
-async fn promotions(State(server): Shared, request: Request) -> Response {
+async fn promotions<const ALLOWS_EMPTY: bool>(State(server): Shared, request: Request) -> Response {
     let body: PromoteRequest = match server.body(request).await {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };
     let operations = Arc::clone(&server.operations);
-    answer(server.to_the_end(async move { operations.promote(body).await }).await)
+    let work = async move {
+        if ALLOWS_EMPTY {
+            operations.promote_allowing_empty(body).await
+        } else {
+            operations.promote(body).await
+        }
+    };
+    answer(server.to_the_end(work).await)
 }
 
 async fn map(State(server): Shared, request: Request) -> Response {

@@ -343,6 +343,9 @@ pub(crate) struct VolumePromote {
     /// The former master. Confirms that it is down and will not restart automatically.
     #[arg(long, value_name = "NODE", requires = "force")]
     pub(super) gone: Option<Name>,
+    /// Start the services even if the node has no files in a host path that they write to.
+    #[arg(long)]
+    pub(super) allow_empty: bool,
     /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(super) yes: bool,

@@ -379,7 +379,14 @@ async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), En
     }
     let request = PromoteRequest { volume, node, gone };
     let client = context.client(CHANGING);
-    let promoted = unless_interrupted(client.promote(&request), MAY_GO_ON).await?;
+    let promoting = async {
+        if args.allow_empty {
+            client.promote_allowing_empty(&request).await
+        } else {
+            client.promote(&request).await
+        }
+    };
+    let promoted = unless_interrupted(promoting, MAY_GO_ON).await?;
     if context.json() {
         output::document(promoted)
     } else if context.quiet() {

@@ -210,6 +210,9 @@ former master is down, then name it with --gone. The promotion is refused while 
 voter still grants the lease to a node. When the former master returns, it stops its service and \
 keeps its unreplicated writes as a branch.
 
+If a service of the volume writes to a host path, the node must have files in that path. It needs \
+no replica then, because it fetches one first.
+
 A database member's only voter is its own node. If that is down, half of all nodes must respond \
 instead, and the promotion is forced without --force.";
 

@@ -35,19 +35,30 @@ pub struct VolumeRecovery {
     pub name: Name,
     /// Whether it is in the trash.
     pub in_trash: bool,
-    /// The request that recovers it. `None` if no live node has a replica.
+    /// The request that recovers it. `None` if no live node has a replica, or if it has `host_paths`.
     pub promotion: Option<PromoteRequest>,
     /// The time of the snapshot that it continues from. `None` if its master is live, and loses nothing.
     #[serde(rename = "snapshot_at_unix_ms")]
     pub snapshot_at: Option<WallTime>,
     /// The member of a database cluster that would restart on that snapshot.
     pub member: Option<Name>,
+    /// The paths of its lost master in which its services keep data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_paths: Vec<String>,
 }
 
 impl VolumeRecovery {
     /// A volume without a live replica.
     #[must_use]
     pub const fn new(id: VolumeId, name: Name) -> Self {
-        Self { id, name, in_trash: false, promotion: None, snapshot_at: None, member: None }
+        Self {
+            id,
+            name,
+            in_trash: false,
+            promotion: None,
+            snapshot_at: None,
+            member: None,
+            host_paths: Vec::new(),
+        }
     }
 }

@@ -50,6 +50,8 @@ use flocker_model::PullPolicy;
 pub use build::Build;
 pub use canonical::{Canonical, canonical};
 pub use diagnostics::{Diagnostic, Severity};
+#[doc(hidden)]
+pub use storage::is_system_path;
 
 use crate::error::Problem;
 use crate::project::Project;

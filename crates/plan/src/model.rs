@@ -9,12 +9,14 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
 
 use flocker_base::Name;
 use flocker_documents::ApiError;
 use flocker_documents::directives::{NO_START, RECREATED};
 use flocker_documents::isolation::Mark;
+use flocker_manifest::loader::is_system_path;
 use flocker_manifest::log_directory::LogDirectory;
 use flocker_manifest::mirror::Mirrors;
 use flocker_manifest::naming::Naming;
@@ -92,6 +94,9 @@ pub trait Decode {
     /// Whether it keeps data in a host path or on shared storage, which a copy of it would write to as well.
     fn writes_outside(&self) -> bool;
 
+    /// The paths of its node in which it keeps data. They pin it to that node.
+    fn host_paths(&self) -> Vec<String>;
+
     fn log_directory(&self) -> Option<LogDirectory>;
 
     /// Whether it runs only on a schedule or on demand.
@@ -147,6 +152,20 @@ impl Decode for ContainerOptions {
         self.pinned || self.shared().writes
     }
 
+    fn host_paths(&self) -> Vec<String> {
+        let shared = self.shared().paths;
+        let binds = self.host_config.get("Binds").and_then(Value::as_array).filter(|_| self.pinned);
+        let pins = |bind: &Value| {
+            let mut parts = bind.as_str()?.split(':');
+            let path = parts.next()?;
+            let is_own = path.starts_with('/')
+                && !is_system_path(path)
+                && !shared.keys().any(|top| Path::new(path).starts_with(top));
+            (is_own && parts.nth(1)?.starts_with("rw")).then(|| path.to_owned())
+        };
+        binds.into_iter().flatten().filter_map(pins).collect()
+    }
+
     fn mirrors(&self) -> Mirrors {
         Mirrors::of(self)
     }
@@ -166,6 +185,11 @@ impl Decode for ContainerOptions {
     fn is_one_off_only(&self) -> bool {
         self.job && (self.setup().on_demand || self.policy().schedule.is_some())
     }
+}
+
+/// The host paths of several containers, sorted and each once.
+pub fn host_paths_of<'a>(all: impl Iterator<Item = &'a ContainerOptions>) -> Vec<String> {
+    all.flat_map(Decode::host_paths).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// One unreadable field does not take the others with it, so that a member stays a member.

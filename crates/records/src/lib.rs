@@ -17,6 +17,7 @@ pub mod docker_stops;
 pub mod ensembles;
 pub mod generations;
 pub mod groups;
+pub mod host_paths;
 pub mod images;
 pub mod instance;
 pub mod isolation;

@@ -62,7 +62,12 @@ pub async fn set(
     if wanted == volume.spec {
         return Ok(changed(name, format!("volume {name} already has these settings")));
     }
-    let change = flocker_gossip::map::Amendment::to(&volume, &wanted).describe();
+    let mut change = flocker_gossip::map::Amendment::to(&volume, &wanted).describe();
+    let paths = flocker_records::host_paths::of_volume(&cx.map_view(), volume.id).join(", ");
+    if !paths.is_empty() && wanted.policy.failover != flocker_gossip::model::Failover::Manual {
+        change += "; a failover starts its services on whatever the other node has in ";
+        change += &paths;
+    }
     if dry_run {
         let text = format!("volume {name} would be changed: {change}");
         return Ok(VolumeChanged { dry_run, ..changed(name, text) });

@@ -13,8 +13,10 @@ use flocker_base::clock::millis;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{
-    Availability, LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters,
+    Availability, Failover, LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters,
 };
+use flocker_placement::voters::MIN_VOTERS;
+use flocker_records::host_paths;
 
 use super::AgentOperations;
 use crate::api::{
@@ -195,7 +197,16 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
             && !view.node(&store).is_some_and(|n| n.spec.removed)
     };
     let volumes = view.volumes().map(|v| (&v.spec, view.placement(&v.spec.id).map(|p| &**p)));
-    let mut outcome = outcome(spec, cx.is_live(spec.store), volumes, lives);
+    let others = view.nodes().filter(|node| !node.removed && node.store != spec.store);
+    let others: Vec<&NodeSpec> = others.map(|node| &node.spec).collect();
+    let mut outcome = outcome(spec, cx.is_live(spec.store), volumes, lives, &others);
+    for placement in view.placements().filter(|placement| placement.holder == spec.store) {
+        let Some(service) = cx.pinned_by(placement.volume) else { continue };
+        let paths = host_paths::of_volume(view, placement.volume).join(", ");
+        outcome.means.push(format!(
+            "service {service} stays down until another node has its files in {paths}"
+        ));
+    }
     for (service, _) in flocker_agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
         outcome.needs_force.push(format!("no other live node has the image of service {service}"));
     }
@@ -229,6 +240,7 @@ fn outcome<'a>(
     is_live: bool,
     volumes: impl Iterator<Item = (&'a VolumeSpec, Option<&'a Placement>)>,
     lives: impl Fn(StoreId) -> bool,
+    others: &[&NodeSpec],
 ) -> Outcome {
     let (store, name) = (spec.store, &spec.name);
     let mut found = Outcome::default();
@@ -240,9 +252,11 @@ fn outcome<'a>(
     }
     for (volume, placement) in volumes {
         let rests = rests(volume, placement);
+        let policy = &volume.policy;
         let volume = &volume.name;
+        let mut risks = Vec::new();
         if rests.master == store {
-            found.needs_force.push(format!("it is the master of volume {volume}"));
+            risks.push(format!("it is the master of volume {volume}"));
         }
         // During a change of voters, an election also needs a majority of the former ones.
         let former = placement.and_then(|placement| placement.voters.joint.as_ref());
@@ -250,22 +264,35 @@ fn outcome<'a>(
         let mut counts =
             sets.map(|set| (set.iter().filter(|voter| lives(**voter)).count(), set.len()));
         if let Some((left, all)) = counts.find(|(left, all)| left * 2 <= *all) {
-            found.needs_force.push(format!(
+            risks.push(format!(
                 "volume {volume} would have {left}/{all} live voters, too few to elect a master"
             ));
         }
+        if policy.trash.is_some() {
+            let lost = || format!("volume {volume} in the trash may no longer be restorable");
+            found.means.extend((!risks.is_empty()).then(lost));
+            continue;
+        }
+        found.needs_force.extend(risks);
         if rests.voters.contains(&store) {
             let effect = match rests.voters.len() {
                 1 => "has no master until you recover it as status advises",
-                _ => "loses a voter until another node replaces it",
+                _ if others.len() >= MIN_VOTERS => "loses a voter until another node replaces it",
+                _ if policy.failover == Failover::Manual => "loses a voter",
+                _ => "will no longer fail over automatically: that needs three nodes",
             };
             found.means.push(format!("volume {volume} {effect}"));
         }
         if rests.copies.contains(&store) {
             let left = rests.copies.iter().filter(|copy| lives(**copy)).count();
-            found.means.push(format!(
-                "volume {volume} loses a replica: {left} live replica(s) left until it is replaced"
-            ));
+            let has_spare =
+                others.iter().any(|node| !node.witness && !rests.copies.contains(&node.store));
+            let effect = match (has_spare, left) {
+                (true, _) => format!("{left} live replica(s) left until it is replaced"),
+                (false, 1) => "one node has the only copy".to_owned(),
+                (false, _) => format!("{left} live replica(s) left"),
+            };
+            found.means.push(format!("volume {volume} loses a replica: {effect}"));
         }
     }
     found
@@ -304,7 +331,9 @@ mod tests {
         let node = NodeSpec::new(store(node), name("n"), name("eu"));
         let is_live = live.iter().any(|id| store(*id) == node.store);
         let lives = |s: StoreId| s != node.store && live.iter().any(|id| store(*id) == s);
-        outcome(&node, is_live, [(spec, placed)].into_iter(), lives)
+        let others = [1, 2, 3, 4].map(|id| NodeSpec::new(store(id), name("other"), name("eu")));
+        let others: Vec<_> = others.iter().filter(|other| other.store != node.store).collect();
+        outcome(&node, is_live, [(spec, placed)].into_iter(), lives, &others)
     }
 
     #[tokio::test]

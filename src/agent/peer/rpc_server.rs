@@ -20,8 +20,11 @@ use flocker_agent::volume::{eligibility, pending_edits, replica_gc, services};
 use flocker_base::{StoreId, VolumeId, WallTime};
 use flocker_gossip::control::Handler;
 use flocker_gossip::map::Edit;
+use flocker_moves::migration::pinned::EmptyPaths;
 use flocker_moves::migration::start::{resolve_move, start_move};
-use flocker_moves::migration::{connections, estimate, promote, relief, replace, rollback};
+use flocker_moves::migration::{
+    connections, estimate, promote, relief, relocate, replace, rollback,
+};
 use flocker_records::lifecycle::schedule::History;
 use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::{image_pins, node_checks, project_images};
@@ -152,6 +155,17 @@ async fn answer_added(
             Reply::Done
         }
         AddedRequest::ProbeStorage(all) => return rpc::encode(&node_checks::probe(&all).await),
+        AddedRequest::InspectHostPaths(paths) => {
+            return rpc::encode(&cx.node.host_paths.inspect(&paths).await);
+        }
+        AddedRequest::PromoteAllowingEmpty(request) => {
+            let promoted = Box::pin(promote::here_with(cx, request, EmptyPaths::Allow)).await;
+            promoted.map_or_else(Reply::Refused, Reply::Promoted)
+        }
+        AddedRequest::MoveVolume(volume, to) => {
+            let moved = Box::pin(relocate::move_idle(cx, volume, to)).await;
+            moved.map_or_else(Reply::Refused, |()| Reply::Done)
+        }
         AddedRequest::LogDirectories => return rpc::encode(&log_directories::own(cx).await),
     })
 }

@@ -1,7 +1,9 @@
 //! Moves, drains and rebalancing, on whole agents.
 
+mod host_paths;
 mod migration;
 mod placement;
 mod prepare;
 mod relief;
 mod replace;
+mod shrinking;

@@ -30,6 +30,7 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 mod backup_store;
+mod command_line;
 mod containers;
 mod members;
 mod tests;
@@ -42,6 +43,7 @@ use crate::api::client::Client;
 use crate::api::{TokenCreate, TokenOperations as _};
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
+pub(crate) use command_line::advice;
 use members::MemberView;
 
 /// One service `db` with the volume `data`, which has one replica if there is a node for it.
@@ -61,8 +63,13 @@ const REPLACE_AFTER: Duration = Duration::from_secs(600);
 /// How long [`eventually`] waits before it fails the test.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_POLL_PAUSE: Duration = Duration::from_millis(200);
+/// The directory of a node that has its host paths.
+const HOST_ROOT: &str = "host";
 const BOOT_ID: &[u8] = b"00000001-0000-4000-8000-000000000000\n";
 const UPTIME: Duration = Duration::from_secs(3600);
+
+/// Numbers the nodes' addresses. A process can have several clusters.
+static NODES: AtomicU16 = AtomicU16::new(1);
 
 pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("a valid name")
@@ -175,13 +182,13 @@ impl TestCluster {
     }
 
     async fn create(regions: &[&str], profile: Profile, address: fn(u16) -> SocketAddrV4) -> Self {
-        // A process can have several clusters.
-        static NODES: AtomicU16 = AtomicU16::new(1);
         let mut cluster = Self::default();
         let clock = NodeClock::with_uptime(UPTIME);
-        for region in regions {
+        for (number, region) in (1..).zip(regions) {
             let address = address(NODES.fetch_add(1, Ordering::Relaxed));
-            Box::pin(cluster.add_node(region, profile, address, clock)).await;
+            let node = (format!("node-{number}"), number);
+            let added = Box::pin(cluster.add_node(node, region, profile, address, clock));
+            added.await.expect("the agent starts");
         }
         if profile == Profile::Containers {
             cluster.until_architectures_are_known().await;
@@ -190,17 +197,29 @@ impl TestCluster {
         cluster
     }
 
+    /// Has a new machine with Docker join a simulated cluster under this name.
+    pub(crate) async fn join(&mut self, node: &str) -> anyhow::Result<()> {
+        let number = NODES.fetch_add(1, Ordering::Relaxed);
+        let node = (node.to_owned(), u64::from(number));
+        let clock = NodeClock::with_uptime(UPTIME);
+        let address = simulated_address(number);
+        Box::pin(self.add_node(node, "test", Profile::Containers, address, clock)).await?;
+        self.until_architectures_are_known().await;
+        self.until_connected().await;
+        Ok(())
+    }
+
     async fn add_node(
         &mut self,
+        (node, seed): (String, u64),
         region: &str,
         profile: Profile,
         address: SocketAddrV4,
         clock: NodeClock,
-    ) {
-        let number = self.nodes.len() + 1;
+    ) -> anyhow::Result<()> {
         let directory = tempfile::tempdir().expect("a directory");
         let mut options = options(directory.path(), address);
-        options.name = Some(name(&format!("node-{number}")));
+        options.name = Some(name(&node));
         options.region = Some(name(region));
         if let Some(first) = self.nodes.first() {
             let token = first.api.create_token(TokenCreate::lasting(600_000)).await;
@@ -230,11 +249,12 @@ impl TestCluster {
             engine: Some(Box::new(move |_| Arc::clone(&opened))),
             state_disk: Some(space.clone()),
             members: Some(members.shown.subscribe()),
+            host_root: directory.path().join(HOST_ROOT),
             ..Platform::default()
         };
-        let random = StdRng::seed_from_u64(number as u64);
+        let random = StdRng::seed_from_u64(seed);
         let opening = Box::pin(Agent::open(&options, None, &platform, random));
-        let (agent, resources) = opening.await.expect("the agent starts");
+        let (agent, resources) = opening.await?;
         self.tasks.spawn(members.clone().follow(resources.plane.members.clone()));
         let api = resources.operations.clone();
         let book = resources.plane.book.clone();
@@ -257,6 +277,7 @@ impl TestCluster {
             _resources: unused,
             directory,
         });
+        Ok(())
     }
 
     /// Ends a task on all nodes, for a test that does its work by hand.
@@ -322,6 +343,15 @@ impl TestNode {
 
     pub(crate) fn service(&self, service: &str) -> ServiceSpec {
         self.cx.map_view().service_named(&name(service)).expect("the service exists").spec.clone()
+    }
+
+    /// Creates a directory of the machine with these files.
+    pub(crate) fn create_host_path(&self, path: &str, files: &[&str]) {
+        let directory = self.directory.path().join(HOST_ROOT).join(path.trim_start_matches('/'));
+        std::fs::create_dir_all(&directory).expect("creates");
+        for file in files {
+            std::fs::File::create_new(directory.join(file)).expect("creates");
+        }
     }
 
     /// From now on the node finds its disk full.

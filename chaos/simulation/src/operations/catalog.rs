@@ -82,6 +82,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
 #[rustfmt::skip]
 pub(crate) const EMERGENCY: &[Operation] = &[
     operation("promote", "volume promote STRANDED --yes"),
+    operation("promote on empty paths", "volume promote STRANDED --allow-empty --yes"),
     operation("forced promote", "volume promote STRANDED --force --gone DOWN --yes"),
     operation("replace", "-p service replace MEMBER REPLACEMENT --yes"),
     operation(FROM_REPLICA, "-p service replace PRIMARY --from-replica --yes"),

@@ -21,6 +21,7 @@ use flocker_records::{ensembles, images, shared_storage};
 use flocker_tasks::spawn_blocking;
 
 use super::Context;
+use super::capabilities::{Capability, lacks};
 use super::colocation::{self, Colocations};
 use super::nodes::nodes;
 use super::takeover::{lasting_obstacle, node_obstacle};
@@ -242,6 +243,21 @@ pub fn unit(view: &MapView, volume: &VolumeSpec) -> Unit {
         avoid: BTreeSet::new(),
         project: None,
     }
+}
+
+/// Whether a drain with this mark concerns a volume. The trash leaves only a node that is to be removed, and only if
+/// its master can see to that.
+pub fn leaves_with_drain(cx: &Context, volume: &VolumeSpec, mark: Availability) -> bool {
+    let can_move = |master| cx.is_live(master) && !lacks(cx, master, Capability::TrashMoves);
+    volume.policy.trash.is_none()
+        || (mark == Availability::Retired
+            && master_of(&cx.map_view(), volume.id).is_some_and(can_move))
+}
+
+/// The volumes in the trash that `includes` accepts. A [`cluster`] has none of them.
+pub fn trash_units(view: &MapView, includes: impl Fn(&VolumeSpec) -> bool) -> Vec<Unit> {
+    let trash = view.volumes().filter(|volume| volume.policy.trash.is_some() && includes(volume));
+    trash.map(|volume| Unit { home: None, ..unit(view, volume) }).collect()
 }
 
 /// The nodes with their health, and the volumes that `includes` accepts and that are not in the trash.

@@ -13,8 +13,8 @@ use flocker_records::view::networks_of;
 use super::status::causes::Group;
 use super::status::{self, causes};
 use super::{
-    ensembles, image_copies, lifecycle, lost_copies, mirrors, operation_records, planned, recovery,
-    removal, reports, shared_storage,
+    ensembles, host_paths, image_copies, lifecycle, lost_copies, mirrors, operation_records,
+    planned, recovery, removal, reports, shared_storage,
 };
 use crate::context::Context;
 use crate::service::updates::all_failures;
@@ -62,6 +62,7 @@ impl Examination {
         operation_records::examine(cx, &mut status, &mut found);
         ensembles::examine(cx, &mut status, &mut found);
         lost_copies::examine(cx, &sources, &mut status, &mut found);
+        Box::pin(host_paths::examine(cx, &mut status, &mut found, per_peer)).await;
         found.extend(mirrors::findings(&cx.map_view()));
         found.extend(recovery::advice(&status, &found));
         found.extend(image_copies::findings(cx));

@@ -12,6 +12,7 @@ use flocker_base::{Name, StoreId};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::model::{VolumeSpec, VoterConfig};
 use flocker_records::ensembles::member_with;
+use flocker_records::host_paths;
 use futures_util::{StreamExt as _, stream};
 
 use super::reports::{own_report, report_of};
@@ -124,6 +125,11 @@ fn plan_volume(
         let view = cx.map_view();
         recovery.member = member_with(&view, volume.id).map(|service| service.name.clone());
     }
+    if !reports.contains_key(&master) {
+        recovery.host_paths = host_paths::of_volume(&cx.map_view(), volume.id);
+    }
+    // Only the operator can tell which node has the right files.
+    let best = best.filter(|_| recovery.host_paths.is_empty());
     let Some((target, copy)) = best else { return Some(recovery) };
     if *target != master {
         recovery.snapshot_at =

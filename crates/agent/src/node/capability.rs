@@ -62,10 +62,14 @@ pub enum Capability {
     Dns = 26,
     /// They neither hold a floating address nor report on it.
     FloatingAddresses = 27,
+    /// They leave the volumes in the trash on a node that is drained for removal.
+    TrashMoves = 28,
+    /// They cannot tell what a host path has, and promote a volume without looking.
+    HostPaths = 29,
 }
 
 impl Capability {
-    const LAST: Self = Self::FloatingAddresses;
+    const LAST: Self = Self::HostPaths;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -92,6 +96,8 @@ impl Capability {
             Self::RouteRules => "use a route with a path, a wildcard or a rule",
             Self::Dns => "use a DNS challenge",
             Self::FloatingAddresses => "add a floating address",
+            Self::TrashMoves => "move a volume that is in the trash",
+            Self::HostPaths => "inspect a host path",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

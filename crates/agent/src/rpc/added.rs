@@ -50,6 +50,12 @@ pub enum AddedRequest {
     ReplicaLost(StoreId),
     /// Answered with whether the receiver passes each of these.
     ProbeStorage(Vec<flocker_model::shared::Probe>),
+    /// Answered with an `Option` of what the receiver has at each of these paths.
+    InspectHostPaths(Vec<String>),
+    /// Promotes the receiver's replica, even if it has no files in the host paths of the volume's services.
+    PromoteAllowingEmpty(flocker_api::PromoteRequest),
+    /// Moves a volume without services from the receiver to this node.
+    MoveVolume(VolumeId, StoreId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,17 +9,22 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::{Stamp, exceeds_lag_limit};
 use flocker_gossip::map::tree::Hash;
-use flocker_gossip::model::{Failover, Placement, PlacementRules, PlacementState, VolumeSpec};
+use flocker_gossip::model::{
+    Availability, Failover, Placement, PlacementRules, PlacementState, VolumeSpec,
+};
 use flocker_placement::eligibility::Host;
 use flocker_placement::repair::{Due, Kept, Limits, Mesh, Repair};
 use flocker_placement::takeover::{Freshness, Occasion};
 use flocker_records::ensembles;
+use flocker_records::nodes::is_removed;
 use flocker_replicate::ReplicaProgress;
 
 use super::announce;
 use crate::context::error::StepError;
 use crate::context::nodes::nodes;
-use crate::context::placement::{host, replica_counts, sibling_masters, volume_rules};
+use crate::context::placement::{
+    availability, host, replica_counts, sibling_masters, volume_rules,
+};
 use crate::context::takeover::{lasting_obstacle, peer_can_take_over};
 use crate::context::{Context, colocation};
 use crate::state::replacement::Replacement;
@@ -104,7 +109,11 @@ impl RepairPlanner {
         placement: Option<&Placement>,
     ) -> Option<(Epoch, Repair)> {
         let mesh = self.mesh.as_mut()?;
-        let placement = placement.filter(|p| p.state == PlacementState::Active)?;
+        // The trash is repaired only so that it outlasts the removal of nodes.
+        let placement = placement.filter(|p| {
+            p.state == PlacementState::Active
+                || (p.state == PlacementState::Deleted && has_leaving_node(cx, p))
+        })?;
         let lease = cx.lease(spec.id)?;
         let epoch = cx.holds(spec.id).filter(|epoch| *epoch == placement.epoch)?;
         // One change of voters at a time.
@@ -171,6 +180,13 @@ impl RepairPlanner {
         }
         Some((epoch, change))
     }
+}
+
+fn has_leaving_node(cx: &Context, placement: &Placement) -> bool {
+    let view = cx.map_view();
+    let mut nodes = placement.replicas.iter().chain(placement.voters.voters.iter());
+    nodes
+        .any(|node| is_removed(&view, *node) || availability(&view, *node) == Availability::Retired)
 }
 
 fn complete_replicas(cx: &Context, spec: &VolumeSpec) -> Vec<StoreId> {

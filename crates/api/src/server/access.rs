@@ -58,6 +58,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/moves"),
     ("POST", "/v1/moves/forced"),
     ("POST", "/v1/promotions"),
+    ("POST", "/v1/promotions/empty"),
     ("POST", "/v1/map"),
     ("POST", "/v1/volumes"),
     ("POST", "/v1/volumes/edits"),

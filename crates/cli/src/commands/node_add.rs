@@ -264,7 +264,12 @@ fn check_name(nodes: &[NodeInfo], name: Option<&str>) -> Result<(), ApiError> {
         None => Ok(()),
         Some(node) => {
             let text = format!("the cluster already has a node named {}", node.name);
-            Err(ApiError::new(ErrorCode::Usage, text).hint("choose another name with --name"))
+            let mut hint = "choose another name with --name".to_owned();
+            if node.state != NodeState::Live {
+                hint += "; or, if this machine replaces that node, free the name: flocker node rm ";
+                hint += node.name.as_str();
+            }
+            Err(ApiError::new(ErrorCode::Usage, text).hint(hint))
         }
     }
 }

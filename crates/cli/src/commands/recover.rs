@@ -88,6 +88,10 @@ fn describe(plan: &RecoveryPlan, args: &Recover) -> String {
                 "continues on {node} from the snapshot of {}, without later writes",
                 time(at)
             ),
+            (None, ..) if !volume.host_paths.is_empty() => format!(
+                "stays down, because its node had the data in {}; afterwards see 'flocker status'",
+                volume.host_paths.join(", ")
+            ),
             (None, _, Some(member)) => format!(
                 "stays down; afterwards run 'flocker service replace {member}', as status advises"
             ),

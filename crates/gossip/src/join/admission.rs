@@ -124,7 +124,8 @@ pub enum Refusal {
     /// Another node has the name.
     #[error(
         "the name '{name}' is already used by the node with store {holder}: start again with a \
-         different --name"
+         different --name; or, if this machine replaces that node, free the name on another one: \
+         flocker node rm {name}"
     )]
     NameTaken {
         /// The name.

@@ -431,14 +431,10 @@ fn bind(
             "add 'image', or use a named volume",
         );
     };
-    let is_system = source.ends_with(".sock")
-        || source.ends_with(".socket")
-        || (SYSTEM_PATHS.iter().any(|system| Path::new(source).starts_with(system))
-            && !is_data(source));
     if shared_paths.is_none_or(|paths| shared::note_bind(options, paths, source, wanted.read_only))
     {
         log.note(line, path, format!("'{shown}' is storage that all nodes share"));
-    } else if wanted.read_only || is_system || options.global {
+    } else if wanted.read_only || is_system_path(source) || options.global {
         log.note(line, path, format!("'{shown}' is taken from the node that runs the service"));
     } else if has_several {
         let what = format!("several instances would write to '{shown}', each on a different node");
@@ -458,6 +454,15 @@ fn bind(
     {
         binds.push(json!(format!("{source}:{}:{}", wanted.target, flags.join(","))));
     }
+}
+
+/// Whether a container may write to this host path without keeping data on its node.
+#[doc(hidden)]
+#[must_use]
+pub fn is_system_path(source: &str) -> bool {
+    let is_below = SYSTEM_PATHS.iter().any(|system| Path::new(source).starts_with(system));
+    [".sock", ".socket"].iter().any(|ending| source.ends_with(ending))
+        || (is_below && !is_data(source))
 }
 
 /// Where people keep data below system paths. `/tmp` itself and its hidden socket directories are the system's.

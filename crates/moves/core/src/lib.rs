@@ -7,6 +7,7 @@ pub mod allocate;
 pub mod colocation;
 pub mod drain;
 pub mod eligibility;
+pub mod host_paths;
 pub mod images;
 pub mod instances;
 pub mod moves;

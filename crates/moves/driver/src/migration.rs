@@ -29,6 +29,7 @@ pub mod connections;
 mod depose;
 pub mod estimate;
 pub mod evacuate;
+pub mod pinned;
 pub mod prepare;
 pub mod promote;
 pub mod relief;
@@ -176,6 +177,7 @@ pub async fn prepare(
     [image_within, container_within]: [Duration; 2],
 ) -> Result<(), ApiError> {
     check_can_lead(cx, plan.volume.id, plan.target).await?;
+    Box::pin(pinned::check_move(cx, plan)).await?;
     cx.dialer.expect_requests(plan.target);
     let mut all = cx.services_of(plan.volume.id);
     all.retain(|it| !matches!(cx.phase(it), Phase::Exited(_)));

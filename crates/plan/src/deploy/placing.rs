@@ -12,12 +12,13 @@ use flocker_model::{Availability, NodeMatch, PlacementRules, ProjectSpec, Volume
 use flocker_placement::allocate::{Allocation, Candidate, allocate_among};
 use flocker_placement::colocation::Colocation;
 use flocker_placement::eligibility::{Host, Needs, Role, combined, eligible, refusals, score};
+use flocker_placement::host_paths::Survey;
 use flocker_placement::images::expected_exclusions;
 use flocker_placement::instances::{Site, spread};
 use flocker_placement::voters::MIN_VOTERS;
 
 use super::sets::apart_from;
-use crate::model::Decode as _;
+use crate::model::{Decode as _, host_paths_of};
 
 /// The nodes and the rules that a deployment is planned with.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +37,8 @@ pub struct Placer {
     pub projects: Vec<Colocation>,
     /// The nodes that fail each check of shared storage.
     pub lacking_storage: BTreeMap<Probe, Vec<StoreId>>,
+    /// What the nodes have in the deployment's host paths.
+    pub host_paths: Survey,
 }
 
 /// The services of a volume, each with the name that its rules are under.
@@ -167,10 +170,8 @@ impl Placer {
                 .filter(|it| it.store() == *store)
                 .for_each(|it| needs.add_sibling(it));
         }
-        // A pinned service's path is on the deploying node.
-        let is_pinned = users.iter().any(|(_, it)| it.engine.options().pinned)
-            && self.hosts.first().is_some_and(|it| it.candidate.docker && !it.candidate.witness);
-        let possible = &self.hosts[..if is_pinned { 1 } else { self.hosts.len() }];
+        let pinned_to = self.pinned_to(users, &needs)?;
+        let possible = pinned_to.as_deref().unwrap_or(&self.hosts);
         needs = self.with_exclusions(needs, users, possible);
         let able = || possible.iter().filter(|it| eligible(it, &needs, Role::Service).is_ok());
         // Members of a set share a node only for the sake of replicas, which `allocate_among` weighs.
@@ -215,6 +216,38 @@ impl Placer {
             self.nodes.entry((*name).clone()).or_default().push(found.birth.master);
         }
         Ok(found)
+    }
+
+    /// The nodes that have the host paths of a new volume's services, if there are such paths. Among equals,
+    /// and if nothing is known of the paths, that is the deploying node.
+    fn pinned_to(&self, users: &Users<'_>, needs: &Needs) -> Result<Option<Vec<Host>>, ApiError> {
+        let Some((_, service)) = users.iter().find(|(_, it)| it.engine.options().pinned) else {
+            return Ok(None);
+        };
+        let paths = host_paths_of(users.iter().map(|(_, draft)| draft.engine.options()));
+        let best = self.host_paths.best_hosts(&paths, &self.hosts, &needs.rules);
+        let here = self.hosts.first().filter(|it| it.candidate.docker && !it.candidate.witness);
+        let Some(first) = best.first() else { return Ok(here.map(|host| vec![host.clone()])) };
+        let has_files = self.host_paths.has_files(&paths, first.store());
+        let is_here = here.is_some_and(|host| host.store() == first.store());
+        if is_here && (has_files || eligible(first, needs, Role::Service).is_ok()) {
+            return Ok(Some(vec![(*first).clone()]));
+        }
+        if has_files && best.len() > 1 {
+            let nodes: Vec<&str> = best.iter().map(|host| host.name.as_str()).collect();
+            let text = format!(
+                "service {} writes to {}, where several nodes have files: {}",
+                service.name,
+                paths.join(", "),
+                nodes.join(", ")
+            );
+            return Err(ApiError::new(ErrorCode::CannotPlace, text).hint(format!(
+                "deploy on one of them, or choose it in 'deploy.placement.constraints': \
+                 node.hostname == {}",
+                first.name
+            )));
+        }
+        Ok(Some(best.into_iter().cloned().collect()))
     }
 
     /// Checks the changed rules of an existing volume. Returns a warning if it is going to move.

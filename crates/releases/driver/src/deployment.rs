@@ -21,6 +21,7 @@ pub mod bundles;
 pub mod converge;
 pub(crate) mod fetches;
 pub mod history;
+pub mod host_paths;
 pub mod image_pins;
 pub mod late_members;
 pub mod node_checks;

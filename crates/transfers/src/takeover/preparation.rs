@@ -21,6 +21,7 @@ use flocker_plan::deploy::project::rules::{prefer_one_region, rules};
 use flocker_plan::deploy::project::{Images, Resolution, Resolved};
 use flocker_protocol::messages::{MachineCommand, Mode, TakeoverOptions};
 use flocker_protocol::with_hint;
+use flocker_releases::deployment::host_paths::{self, Scope};
 use flocker_releases::deployment::{
     bundles, existing, image_pins, node_checks, project_images, projects, registry_logins, rules,
 };
@@ -143,6 +144,7 @@ impl Coordinator {
         let Resolution { resolved, mut history, mut mounts, .. } =
             projects::preview(&cx, request.clone(), Some(&directory), &images)?;
         Box::pin(node_checks::survey_storage(&cx, &resolved.deployment)).await;
+        Box::pin(host_paths::inspect(&cx, &resolved.deployment, Scope::ThisNode)).await;
         project_images::require(&cx, &resolved.deployment, &images).await?;
         let mut rules = rules(&request.project, &resolved.record, &resolved.deployment)?;
         if rules::has_regions(&cx) {

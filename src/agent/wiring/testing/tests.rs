@@ -22,7 +22,15 @@ async fn a_deployment_through_a_node_that_has_just_joined_keeps_the_volumes() {
     let mut cluster = TestCluster::start(1).await;
     cluster.deploy(DATABASE).await;
     let clock = NodeClock::with_uptime(UPTIME);
-    Box::pin(cluster.add_node("test", Profile::Processes, simulated_address(60_000), clock)).await;
+    Box::pin(cluster.add_node(
+        ("node-2".to_owned(), 2),
+        "test",
+        Profile::Processes,
+        simulated_address(60_000),
+        clock,
+    ))
+    .await
+    .expect("the agent starts");
     cluster.nodes.reverse();
     cluster.deploy(DATABASE).await;
     assert_eq!(cluster.nodes[0].cx.map_view().volumes().count(), 1);

@@ -76,6 +76,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/moves", "Move a service", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),
     ("POST", "/v1/moves/forced", "Move a service, cutting unfinished work", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),
     ("POST", "/v1/promotions", "Promote a replica", Some(request::<PromoteRequest>), Reply::Json(reply::<Promoted>)),
+    ("POST", "/v1/promotions/empty", "Promote a replica, even on empty host paths", Some(request::<PromoteRequest>), Reply::Json(reply::<Promoted>)),
     ("POST", "/v1/map", "List and resolve conflicts", Some(request::<MapRequest>), Reply::Json(reply::<MapReply>)),
     ("POST", "/v1/volumes", "Manage volumes, snapshots and branches", Some(request::<VolumeRequest>), Reply::Lines(reply::<VolumeEvent>)),
     ("POST", "/v1/volumes/edits", "Name a snapshot, or change a member of a group", Some(request::<VolumeEdit>), Reply::Lines(reply::<VolumeEvent>)),

@@ -19,6 +19,7 @@ const ROUND_DEADLINE: Duration = Duration::from_secs(4);
 pub const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
 pub async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiError> {
+    Box::pin(super::pinned::check_move(cx, plan)).await?;
     let Move { service, volume, target } = plan;
     let copies = cx.placement(volume.id).map(|it| it.replicas);
     let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::context::{Context, lookup};
-use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::rpc::{AddedRequest, Reply, Request};
 use flocker_agent::service::{gate, pairs};
 use flocker_agent::state::gate::Intent;
 use flocker_agent::volume::emptying;
@@ -17,6 +18,7 @@ use flocker_gossip::lease::{CampaignFailure, LeaseError, MOST_VOTERS};
 use flocker_gossip::model::{Placement, VolumeSpec, Voters};
 
 use super::depose;
+use super::pinned::{self, EmptyPaths};
 
 /// How long the answer may wait for the service to serve here.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,18 +27,37 @@ pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Promotes here, or has the node that is named do it.
 pub async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
+    run_with(cx, request, EmptyPaths::Refuse).await
+}
+
+pub async fn run_with(
+    cx: &Arc<Context>,
+    request: PromoteRequest,
+    empty: EmptyPaths,
+) -> Result<Promoted, ApiError> {
     lookup::require_member(cx)?;
     let view = cx.map_view();
-    let Some(node) = &request.node else { return here(cx, request).await };
+    let Some(node) = &request.node else { return here_with(cx, request, empty).await };
     let known = view.node_named(node).map(|found| found.spec.store);
     let store = known.ok_or_else(|| {
         ApiError::not_found(format!("there is no node {node}")).hint("list them: flocker node ls")
     })?;
     if store == cx.me {
-        return here(cx, request).await;
+        return here_with(cx, request, empty).await;
     }
-    let asked = Request::Promote(PromoteRequest { node: None, ..request });
-    match call_peer(cx, store, &asked, RPC_TIMEOUT).await? {
+    let request = PromoteRequest { node: None, ..request };
+    // A node of release 0.4 checks no host path, and knows only the plain request.
+    let checks_paths = !lacks(cx, store, Capability::HostPaths);
+    let reply = if checks_paths && empty == EmptyPaths::Allow {
+        call_peer(cx, store, &AddedRequest::PromoteAllowingEmpty(request), RPC_TIMEOUT).await
+    } else {
+        let volume = lookup::volume_named(&view, &request.volume);
+        if let Some(volume) = volume.filter(|_| !checks_paths && empty == EmptyPaths::Refuse) {
+            Box::pin(pinned::check_promotion(cx, volume, store)).await?;
+        }
+        call_peer(cx, store, &Request::Promote(request), RPC_TIMEOUT).await
+    };
+    match reply? {
         Reply::Promoted(promoted) => Ok(promoted),
         other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
     }
@@ -44,6 +65,14 @@ pub async fn run(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted,
 
 /// Promotes this node's copy.
 pub async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted, ApiError> {
+    here_with(cx, request, EmptyPaths::Refuse).await
+}
+
+pub async fn here_with(
+    cx: &Arc<Context>,
+    request: PromoteRequest,
+    empty: EmptyPaths,
+) -> Result<Promoted, ApiError> {
     lookup::require_member(cx)?;
     let view = cx.map_view();
     let named = lookup::volume_named(&view, &request.volume)
@@ -54,6 +83,10 @@ pub async fn here(cx: &Arc<Context>, request: PromoteRequest) -> Result<Promoted
             .hint("list them: flocker volume ls")
     })?;
     let placement = cx.placement(volume.id);
+    if empty == EmptyPaths::Refuse {
+        Box::pin(pinned::check_promotion(cx, &volume, cx.me)).await?;
+    }
+    Box::pin(pinned::fetch_replica(cx, &volume)).await?;
     has_copy(cx, &volume, placement.as_ref())?;
     let voters = match &request.gone {
         Some(gone) => Some(voters(cx, &volume, placement.as_ref(), gone)?),
@@ -124,6 +157,7 @@ fn has_copy(
     if cx.replicator.head(volume.id).is_some()
         || cx.holds(volume.id).is_some()
         || emptying::keeps_nothing(cx, volume.id)
+        || pinned::holds_no_data(cx, volume.id)
     {
         return Ok(());
     }

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::context::placement::{
-    attributes, availability, cluster, last_move, record_move, volume_rules,
+    attributes, availability, cluster, last_move, leaves_with_drain, record_move, trash_units,
+    volume_rules,
 };
 use flocker_agent::service::turns::is_outdated;
 use flocker_agent::state::gate::Intent;
@@ -90,7 +91,7 @@ async fn due(cx: &Context) -> BTreeSet<VolumeId> {
     let own: Vec<VolumeId> =
         view.placements().filter(|it| it.holder == cx.me).map(|it| it.volume).collect();
     for volume in own {
-        if view.volume(&volume).is_none_or(|it| it.spec.policy.trash.is_some()) {
+        if view.volume(&volume).is_none_or(|it| !leaves_with_drain(cx, it, me.availability)) {
             continue;
         }
         let last = last_move(&view, volume);
@@ -127,6 +128,7 @@ fn start_one(cx: &Arc<MoveContext>, due: &BTreeSet<VolumeId>, moves: &mut JoinSe
         return false;
     }
     let mut cluster: Cluster = cluster(cx, |it| due.contains(&it) || moving.contains_key(&it));
+    cluster.units.extend(trash_units(&cx.map_view(), |volume| due.contains(&volume.id)));
     let mut busy_sets = BTreeSet::new();
     for index in 0..cluster.units.len() {
         if let Some(to) = moving.get(&cluster.units[index].volume) {
@@ -247,7 +249,8 @@ pub(super) async fn perform(
     Ok(())
 }
 
-async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(), ApiError> {
+/// Moves a volume without services, of which this node is the master.
+pub async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(), ApiError> {
     let volume = cx.map_view().volume(&id).map(|it| it.spec.clone());
     let volume = volume.ok_or_else(|| ApiError::not_found("the volume no longer exists"))?;
     let busy = |text: String| ApiError::new(ErrorCode::Busy, text);
@@ -270,7 +273,8 @@ pub(crate) fn remaining(cx: &MoveContext) -> Vec<(Name, Option<String>)> {
     let stateless = own.iter().filter_map(|it| view.service(it)).filter(|it| !it.options().global);
     let mut all: Vec<_> = stateless.map(|it| (it.spec.name.clone(), None)).collect();
     let state = locked(&cx.balance);
-    for volume in view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none()) {
+    let mark = availability(&view, cx.me);
+    for volume in view.volumes().map(|it| &it.spec).filter(|it| leaves_with_drain(cx, it, mark)) {
         let (id, placed) = (volume.id, view.placement(&volume.id));
         let is_placed = placed.map_or(volume.birth.master, |it| it.holder) == cx.me;
         if is_placed || cx.holds(id).is_some() || state.moving.contains_key(&id) {

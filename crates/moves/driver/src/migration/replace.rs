@@ -18,6 +18,7 @@ use flocker_plan::model::Decode as _;
 use flocker_records::annotations::START_EMPTY;
 use flocker_records::{ensembles, groups};
 
+use super::pinned::EmptyPaths;
 use super::{depose, promote, start};
 
 /// The most nodes that an error lists.
@@ -66,7 +67,8 @@ pub async fn run(cx: &Arc<Context>, mut request: ReplaceRequest) -> Result<Promo
     };
     cx.map.edit_annotated(&[], &[record]).map_err(|it| error::of_map(&it))?;
     let promotion = PromoteRequest { volume: volume.name.clone(), node: None, gone: None };
-    let promoted = promote::here(cx, promotion).await;
+    let paths = if request.empty { EmptyPaths::Allow } else { EmptyPaths::Refuse };
+    let promoted = promote::here_with(cx, promotion, paths).await;
     if promoted.is_err() {
         emptying::cancel(cx, volume.id).map_err(|it| error::of_map(&it))?;
     }

@@ -71,11 +71,7 @@ pub fn resolve_move(cx: &Context, request: &MoveRequest) -> Result<Move, ApiErro
 
 /// Refuses to move a volume that is tied to this node, or whose services are not ready for it.
 fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
-    if let Some(pinned) = cx.pinned_by(volume) {
-        let text = format!("{pinned} stores data in a host path on {}, so it cannot move", cx.name);
-        return Err(ApiError::new(ErrorCode::CannotPlace, text)
-            .hint("mount a volume or a relative path instead, or add ':ro'"));
-    }
+    super::pinned::require_stopped(cx, volume)?;
     // Not even force overrides these.
     gate::check(cx, Intent::ForcedMove, volume)?;
     // The others would be held for as long as the target waits for it.

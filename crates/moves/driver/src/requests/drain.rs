@@ -9,7 +9,9 @@ use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks, require_upgraded};
 use flocker_agent::context::lookup::nodes::{edit, find};
 use flocker_agent::context::nodes::has_docker;
-use flocker_agent::context::placement::{availability, cluster, needs_of};
+use flocker_agent::context::placement::{
+    availability, cluster, leaves_with_drain, needs_of, trash_units,
+};
 use flocker_agent::context::rpc_client::query_peer;
 use flocker_agent::rpc::{AddedRequest, BalanceRequest};
 use flocker_agent::service::local_data::refresh;
@@ -20,11 +22,13 @@ use flocker_base::{BootTime, Name, StoreId};
 use flocker_floating::records::{Fitness, Floating};
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::Availability;
-use flocker_placement::drain::{leftover, stranded};
+use flocker_placement::drain::stranded;
 use flocker_placement::voters::MIN_VOTERS;
-use flocker_records::local_data;
+use flocker_records::{host_paths, local_data};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
+
+mod removal;
 
 use super::placement::shown;
 use crate::context::MoveContext;
@@ -65,7 +69,8 @@ pub(super) async fn mark(
     let names = listed(nodes.iter().map(|it| cx.name_of(*it).to_string()), ", ");
     let (verb, is_drain) =
         (if nodes.len() == 1 { "is" } else { "are" }, mark >= Availability::Drained);
-    let (mut report, stuck) = if is_drain { preview(cx, &nodes, mark) } else { Default::default() };
+    let Preview { mut report, stuck, remedy } =
+        if is_drain { preview(cx, &nodes, mark) } else { Preview::default() };
     if is_drain {
         preview_addresses(cx, &nodes, &mut report);
     }
@@ -78,8 +83,9 @@ pub(super) async fn mark(
     if !report.obstacles.is_empty() && !request.partial {
         let text =
             format!("{names} cannot be {mark}: {}", listed(report.obstacles.into_iter(), ". "));
+        let remedy = remedy.as_deref().unwrap_or("add capacity, or move the rest with --partial");
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
-            .hint("nothing was changed; add capacity, or move the rest with --partial"));
+            .hint(format!("nothing was changed; {remedy}")));
     }
     for text in lost {
         let step = "files".to_owned();
@@ -158,17 +164,27 @@ fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> Stri
     items.take(MAX_LISTED).chain(more).collect::<Vec<_>>().join(separator)
 }
 
-/// What has an obstacle: by its name, and whether it is a replica or a vote.
-type Stuck = BTreeSet<(Name, bool)>;
+/// The kinds of what a node has. A service or a volume's master has none.
+const REPLICA: &str = "the replica of ";
+const VOTE: &str = "the vote for ";
+const IMAGE: &str = "the only copy of the image of ";
+
+/// What stays on the nodes, by name and kind.
+type Stuck = BTreeSet<(Name, &'static str)>;
+
+#[derive(Default)]
+struct Preview {
+    report: PlacementReport,
+    stuck: Stuck,
+    /// What to do about the obstacles, if more capacity is not the answer.
+    remedy: Option<String>,
+}
 
 /// The moves and obstacles of a drain.
-fn preview(
-    cx: &Context,
-    nodes: &BTreeSet<StoreId>,
-    mark: Availability,
-) -> (PlacementReport, Stuck) {
+fn preview(cx: &Context, nodes: &BTreeSet<StoreId>, mark: Availability) -> Preview {
     let (view, mut cluster) = (cx.map_view(), cluster(cx, |_| true));
     let (mut report, mut stuck) = (PlacementReport::default(), Stuck::new());
+    cluster.units.extend(trash_units(&view, |volume| leaves_with_drain(cx, volume, mark)));
     cluster
         .hosts
         .iter_mut()
@@ -183,10 +199,21 @@ fn preview(
         match if cx.is_live(master) { cluster.required(index) } else { Err(down()) } {
             Ok(found) => report.moves.extend(found.map(|it| shown(cx, &cluster, it))),
             Err(why) => {
-                report.obstacles.push(format!("{name} cannot move: {why}"));
-                let volume = view.volume(&cluster.units[index].volume);
-                stuck.extend(volume.map(|it| (it.spec.name.clone(), true)));
-                stuck.insert((name, false));
+                let unit = &cluster.units[index];
+                let Some(volume) = view.volume(&unit.volume) else { continue };
+                if volume.policy.trash.is_some() {
+                    report.notes.push(format!("volume {name} in the trash cannot move: {why}"));
+                } else if unit.pinned && cx.is_live(master) {
+                    report.obstacles.push(format!(
+                        "{name} cannot move: {why} (stop it, copy {} to another node, and use \
+                         'flocker move')",
+                        host_paths::of_volume(&view, unit.volume).join(", ")
+                    ));
+                } else {
+                    report.obstacles.push(format!("{name} cannot move: {why}"));
+                }
+                stuck.extend([REPLICA, VOTE, IMAGE].map(|kind| (volume.name.clone(), kind)));
+                stuck.insert((name, ""));
             }
         }
     }
@@ -204,7 +231,7 @@ fn preview(
             }
             Some(why) => {
                 report.obstacles.push(format!("{name} cannot move: {why}"));
-                stuck.insert((name.clone(), false));
+                stuck.insert((name.clone(), ""));
             }
             None if stateless::singleton::is_singleton(&view, service) => {
                 report.notes.push(format!("{name} stops here before it starts on another node"));
@@ -212,19 +239,11 @@ fn preview(
             None => report.notes.push(format!("{name} starts on other nodes before it stops here")),
         }
     }
-    let retired = cluster.hosts.iter().filter(|it| nodes.contains(&it.store()));
-    for node in retired.filter(|_| mark == Availability::Retired) {
-        for unit in &cluster.units {
-            let Some(volume) = view.volume(&unit.volume).map(|it| &it.spec) else { continue };
-            let voters =
-                view.placement(&volume.id).map_or(&volume.birth.voters, |it| &it.voters.voters);
-            if let Some(why) = leftover(&cluster, (unit, &volume.policy), voters, node) {
-                report.obstacles.push(format!("volume {} needs {}: {why}", volume.name, node.name));
-                stuck.insert((volume.name.clone(), true));
-            }
-        }
+    let mut preview = Preview { report, stuck, remedy: None };
+    if mark == Availability::Retired {
+        removal::examine(cx, &cluster, nodes, &mut preview);
     }
-    (report, stuck)
+    preview
 }
 
 /// Whether a node other than these would take the address.
@@ -284,7 +303,7 @@ impl Watch<'_> {
                 return Err(ApiError::new(ErrorCode::Busy, text));
             }
             let (mut now, silent) = self.remaining().await;
-            now.retain(|(name, _, kind), _| !stuck.contains(&(name.clone(), !kind.is_empty())));
+            now.retain(|(name, _, kind), _| !stuck.contains(&(name.clone(), *kind)));
             let total =
                 done + before.len() + now.keys().filter(|it| !before.contains_key(it)).count();
             // A node that did not answer may still have what it had.
@@ -345,7 +364,7 @@ impl Watch<'_> {
             }
         }
         for (service, node) in flocker_agent::diagnosis::image_copies::last_copies(cx, &live) {
-            all.insert((service, node, "the only copy of the image of "), None);
+            all.insert((service, node, IMAGE), None);
         }
         for floating in flocker_floating::all(cx).iter().filter(|one| can_leave(one, self.nodes)) {
             let name = Name::new("address").expect("a valid name");
@@ -359,7 +378,8 @@ impl Watch<'_> {
             }
         }
         let view = cx.map_view();
-        for volume in view.volumes().map(|it| &it.spec).filter(|it| it.policy.trash.is_none()) {
+        let volumes = view.volumes().map(|it| &it.spec);
+        for volume in volumes.filter(|volume| leaves_with_drain(cx, volume, self.mark)) {
             let Some(placed) = view.placement(&volume.id) else { continue };
             let name = view.service_with(&volume.id).map_or(&volume.name, |it| &it.spec.name);
             if self.nodes.contains(&placed.holder) {
@@ -371,8 +391,8 @@ impl Watch<'_> {
                 (placed.voters.members(), self.mark == Availability::Retired);
             for node in self.nodes.iter().filter(|_| is_retired || voters.len() < MIN_VOTERS) {
                 let roles = [
-                    (is_retired && placed.replicas.contains(node), "the replica of "),
-                    (voters.contains(node), "the vote for "),
+                    (is_retired && placed.replicas.contains(node), REPLICA),
+                    (voters.contains(node), VOTE),
                 ];
                 let held = roles.into_iter().filter(|(has, _)| *has);
                 all.extend(held.map(|(_, kind)| ((volume.name.clone(), *node, kind), None)));

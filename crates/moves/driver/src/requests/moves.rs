@@ -16,6 +16,7 @@ use flocker_placement::pressure::MAX_REST_MINUTES;
 use tokio::sync::mpsc;
 
 use crate::context::MoveContext;
+use crate::migration::pinned;
 use crate::migration::start::{mounted, start_move};
 
 /// Time for a master to take in an edit.
@@ -32,6 +33,7 @@ pub async fn move_service(
     let spec = find_service(cx, &request.service)?;
     let volume = mounted(&spec)?;
     let master = remote_master(cx, volume).unwrap_or(cx.me);
+    pinned::require_live_master(cx, volume, &request.to)?;
     let operation = if master == cx.me {
         start_move(cx, &request, if is_forced { Intent::ForcedMove } else { Intent::Move })?
     } else {

@@ -1,10 +1,11 @@
-//! What deployments fetch before they are planned: images, and the state of shared storage.
+//! What deployments fetch before they are planned: images, and the state of shared storage and host paths.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
 use flocker_base::{BootTime, StoreId};
 use flocker_model::shared::Probe;
+use flocker_placement::host_paths::Survey;
 use flocker_plan::image_layout::ImageLayout;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::sync::Semaphore;
@@ -23,6 +24,8 @@ pub struct Fetches {
     pub turns: Arc<Semaphore>,
     /// The nodes that failed each probe when a deployment last asked.
     pub(crate) lacking_storage: Mutex<BTreeMap<Probe, Vec<StoreId>>>,
+    /// What the nodes had in each host path when a deployment last asked.
+    pub(crate) host_paths: Mutex<Survey>,
 }
 
 impl Default for Fetches {
@@ -31,6 +34,7 @@ impl Default for Fetches {
             all: Mutex::default(),
             turns: Arc::new(Semaphore::new(MAX_FETCHES)),
             lacking_storage: Mutex::default(),
+            host_paths: Mutex::default(),
         }
     }
 }

@@ -6,20 +6,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use flocker_agent::context::capabilities::{self, Capability};
-use flocker_agent::context::lookup::{remote_master, require_member};
+use flocker_agent::context::lookup::require_member;
 use flocker_agent::context::nodes::{agent_ports, old_node};
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::context::{Context, colocation};
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_agent::volume::log_directory;
 use flocker_api::{
-    ApiError, ClusterNames, ErrorCode, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest,
-    ReleaseReply,
+    ApiError, ClusterNames, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest, ReleaseReply,
 };
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::ProjectSpec;
-use flocker_manifest::Deployment;
 use flocker_plan::deploy::project::cloning::{self, Cloning};
 use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::mounts::MountChange;
@@ -34,6 +32,7 @@ use flocker_records::lifecycle::{named, schedule};
 use flocker_records::projects;
 use flocker_releases_core::origins;
 
+use super::host_paths::{self, Scope};
 use super::project_changes::{
     add_fields, add_mounts, add_superseded, made, mark_changes, other_changes, planned_removal,
 };
@@ -255,6 +254,9 @@ pub(super) async fn prepare(
 ) -> Result<ControlFlow<ProjectReply, Images>, ApiError> {
     require_member(cx)?;
     Box::pin(node_checks::survey_storage(cx, &request.project.deployment)).await;
+    // Only a takeover brings its images, and its host paths are those of this node.
+    let scope = if origin.images.is_some() { Scope::ThisNode } else { Scope::AllNodes };
+    Box::pin(host_paths::inspect(cx, &request.project.deployment, scope)).await;
     let images = match origin.images {
         Some(images) => images.clone(),
         None => inspect(cx, &request.project.deployment).await,
@@ -330,7 +332,6 @@ async fn deploy_with(
     let clones = project_clones::current(cx, request, &setting.cloning, &by).await?;
     notes.extend(clones.iter().map(ToString::to_string));
     warnings.extend(project_clones::missing(&cx.map_view(), request));
-    check_pins(cx, &deployment)?;
     warnings.extend(node_checks::remapping(cx, &deployment).await);
     warnings.extend(project::differences::warnings(&deployment.services, &cx.http_ports()));
     notes.extend(project::node_notes::notes(&deployment.services, &agent_ports(cx, &record)));
@@ -344,6 +345,9 @@ async fn deploy_with(
     if crate::deployment::rules::has_regions(cx) {
         prefer_one_region(&mut rules, &deployment);
     }
+    let pins = host_paths::check(cx, &deployment, &rules)?;
+    notes.extend(pins.notes);
+    warnings.extend(pins.warnings);
     let policy = |key| request.project.updates.get(key).copied().unwrap_or_default();
     let policies = services.iter().map(|(key, name)| (name.clone(), policy(key))).collect();
     let others = other_changes(cx, &policies, &endpoints::network_changes(mesh, &record));
@@ -359,6 +363,7 @@ async fn deploy_with(
         notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     };
+    Box::pin(host_paths::move_volumes(cx, &pins.moves)).await?;
     notes.extend(mounts.iter().filter_map(MountChange::note));
     let cloned: Vec<String> = clones.iter().map(|it| it.name.to_string()).collect();
     if !clones.is_empty() {
@@ -373,27 +378,6 @@ async fn deploy_with(
     reply.changes.extend(ports.into_iter().map(made));
     reply.warnings.extend(warnings);
     Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Deployed(reply) })
-}
-
-/// A service is pinned to the node that deploys it, where its path is. Its volume must be there first.
-pub(super) fn check_pins(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
-    let view = cx.map_view();
-    for service in deployment.services.iter().filter(|it| it.engine.options().pinned) {
-        let volume =
-            service.volume.as_ref().and_then(|it| view.volume_named(it)).map(|it| it.spec.id);
-        if let Some(master) =
-            volume.filter(|it| cx.pinned_by(*it).is_none()).and_then(|it| remote_master(cx, it))
-        {
-            let (name, there) = (&service.name, cx.name_of(master));
-            let text = format!(
-                "service {name} would write to a host path on {}, but its volume is on {there}",
-                cx.name
-            );
-            return Err(ApiError::new(ErrorCode::CannotPlace, text)
-                .hint(format!("move it to {} first, or deploy on {there}", cx.name)));
-        }
-    }
-    Ok(())
 }
 
 /// Writes a project's record if it differs, and with it the history of a deployment.

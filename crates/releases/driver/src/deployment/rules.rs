@@ -74,6 +74,7 @@ pub fn placer(
         nodes,
         projects: Vec::new(),
         lacking_storage,
+        host_paths: super::host_paths::known(cx),
     };
     for (record, _) in projects.iter().filter(|project| colocation::is_wanted(cx, **project)) {
         placer.keep_together(colocation::read(&view, record), record, deployment);

@@ -106,9 +106,9 @@ async fn plan(
     let Resolution { resolved, history, .. } =
         projects::preview(cx, request.clone(), Some(directory), images)?;
     let Resolved { record, mut deployment, mut warnings, .. } = resolved;
-    projects::check_pins(cx, &deployment)?;
     warnings.extend(image_pins::pin(cx, &mut deployment, false).await);
     let rules = rules(&request.project, &record, &deployment)?;
+    super::host_paths::check(cx, &deployment, &rules)?.require_no_moves(cx)?;
     let (plan, existing) =
         services::plan_records(cx, &deployment, &rules, Some((&record, &history)))?;
     let mut spec = plan.services.into_iter().find(|new| new.id == running.id).unwrap_or(running);
