@@ -78,6 +78,11 @@ fn choices(
     let mut all = Vec::from_iter(others.chain(own));
     all.sort_by_key(|(_, taken_at)| Reverse(*taken_at));
     all.truncate(MAX_CHOICES);
+    if cx.pinned_by(volume).is_some() {
+        // Only that node has the service's host paths. Its promotion fetches the newest snapshot.
+        all.truncate(1);
+        all.iter_mut().for_each(|(name, _)| *name = cx.name_of(node));
+    }
     all
 }
 

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use flocker_base::VolumeId;
-use flocker_moves::migration::{promote, replace};
 use flocker_replicate::Destroy;
 use tokio::time::sleep;
 
-use crate::agent::wiring::testing::{DUAL_STORAGE, TestCluster, TestNode, eventually, name};
-use crate::api::{Attention, Operations as _, PromoteRequest, ReplaceRequest, Severity};
+use crate::agent::wiring::testing::{DUAL_STORAGE, TestCluster, TestNode, eventually};
+use crate::api::{Attention, Operations as _, Severity};
 
 fn file(settings: &str) -> String {
     format!(
@@ -66,12 +65,8 @@ async fn critical(node: &TestNode) -> Attention {
     all.remove(0)
 }
 
-async fn promote_as_advised(node: &TestNode, problem: &Attention) {
-    let command = problem.command.as_deref().unwrap();
-    let target = command.strip_prefix("flocker volume promote data --node ").unwrap();
-    let request = PromoteRequest { volume: name("data"), node: Some(name(target)), gone: None };
-    let promoted = promote::run(&node.cx, request).await.unwrap();
-    assert_eq!(promoted.serving, Some(name("db")));
+async fn follow(node: &TestNode, problem: &Attention) {
+    node.run(&format!("{} --yes", problem.command.as_deref().unwrap())).await.unwrap();
 }
 
 #[tokio::test]
@@ -105,11 +100,20 @@ async fn without_a_replica_that_may_take_over_the_service_waits_for_the_advised_
         let problem = critical(master).await;
         assert!(problem.text.contains("loses the writes after its snapshot"), "{problem:?}");
 
-        promote_as_advised(master, &problem).await;
+        follow(master, &problem).await;
         assert_eq!(cluster.running("db").await.0.read(volume, "orders"), "paid");
         sleep(Duration::from_secs(20)).await;
         assert_eq!(master.api.status().await.unwrap().attention, []);
     }
+}
+
+#[tokio::test]
+async fn a_volume_that_is_gone_continues_on_the_advised_replica() {
+    let cluster = TestCluster::with_containers(2).await;
+    let (master, volume) = write(&cluster, &file("failover: manual"), "paid").await;
+    lose_volume(master, volume);
+    follow(master, &critical(master).await).await;
+    assert_continues_elsewhere(&cluster, master, volume, "paid").await;
 }
 
 #[tokio::test]
@@ -165,7 +169,7 @@ async fn a_member_that_has_lost_its_data_is_replaced_as_advised() {
     let problem = critical(node).await;
     assert_eq!(problem.command.as_deref(), Some("flocker service replace db --empty"));
 
-    replace::run(&node.cx, ReplaceRequest::new(name("db"), true, None)).await.unwrap();
+    follow(node, &problem).await;
     assert_eq!(cluster.running("db").await.0.cx.me, node.cx.me);
     assert!(!node.live(volume).unwrap().join("orders").exists());
 }

@@ -128,7 +128,7 @@ pub(super) async fn fetch_replica(cx: &Arc<Context>, volume: &VolumeSpec) -> Res
     let is_wanted = volume.policy.failover == Failover::Manual
         && member_with(&cx.map_view(), id).is_none()
         && cx.replicator.head(id).is_none()
-        && !cx.is_live(depose::last_node(cx, volume))
+        && (!cx.is_live(depose::last_node(cx, volume)) || cx.lost_copy(id).is_some())
         && cx.map_view().node(&cx.me).is_some_and(|node| !node.witness);
     if !is_wanted {
         return Ok(());
