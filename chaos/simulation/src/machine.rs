@@ -117,6 +117,12 @@ impl Machine {
         now < self.state().address_until
     }
 
+    /// Leaves it the addresses of its peers alone, as if its join line had named a host that is gone.
+    pub(crate) fn forget_seeds(&self) {
+        self.state().join = None;
+        drop(fs::remove_file(self.directory.join("seeds")));
+    }
+
     pub(crate) fn socket(&self) -> PathBuf {
         self.directory.join("api.sock")
     }

@@ -1,5 +1,6 @@
 //! Real agents on loopback addresses, with processes as services. Needs neither root nor Docker.
 
+mod addresses;
 mod api_tokens;
 mod clocks;
 mod contexts;

@@ -1,14 +1,14 @@
-//! Seeds: addresses that a person named, tried while this node misses others. It finds out who is
-//! there from the certificate alone, hands the connection over and notes the address; it removes
-//! nothing, and never says who is alive.
+//! Seeds: addresses that a person named or at which any node has been, tried while this node misses
+//! others. It finds out who is there from the certificate alone, hands the connection over and notes
+//! the address; it removes nothing, and never says who is alive.
 //!
 //! ```text
 //!   View, address book ──▶ company ──▶ Seeking (when?) ──▶ reach: resolve, dial, staggered
 //!                                                            └──▶ Peers::adopt, AddressBookStore
 //! ```
 //!
-//! Gossip finds every node that is at an address in the book. Seeds are for the rest: a mesh whose
-//! nodes all came back with other addresses has nothing in common but names that resolve to them.
+//! Gossip finds every node that is at one of its own addresses in the book. Seeds are for the rest:
+//! nodes may come back with each other's addresses, or with nothing in common but a name.
 
 mod reach;
 mod seeking;
@@ -101,7 +101,7 @@ impl Seeker {
             let mut commands = core.step(self.clock.boot(), Event::Company(company));
             let wait = core.next_deadline().saturating_since(self.clock.boot());
             if commands.is_empty() {
-                let idle = self.seeds.is_empty();
+                let idle = self.seeds.is_empty() && !self.knows_others();
                 tokio::select! {
                     () = shutdown.cancelled() => return Ok(()),
                     changed = view.changed() => {
@@ -128,11 +128,11 @@ impl Seeker {
     /// Tries every seed once. Whether a node was found that was not connected.
     async fn seek(&mut self) -> Result<bool, AddressError> {
         let endpoint = self.endpoint.clone();
-        let mut reach =
-            Reach::new(&self.seeds, &self.resolver, self.known_ends(), move |address| {
-                let endpoint = endpoint.clone();
-                async move { endpoint.find(address, ANSWER).await }
-            });
+        let (seeds, connected) = (self.all_seeds(), self.peers.connected());
+        let mut reach = Reach::new(&seeds, &self.resolver, self.known_ends(), move |address| {
+            let endpoint = endpoint.clone();
+            async move { endpoint.find(address, ANSWER).await }
+        });
         let mut found = false;
         while let Some(outcome) = reach.next().await {
             match outcome {
@@ -140,7 +140,7 @@ impl Seeker {
                     tracing::debug!(%seed, reason, "cannot resolve a seed");
                 }
                 Outcome::Reached { seed, address, result: Ok(connection) } => {
-                    found |= self.take(&seed, address, connection).await?;
+                    found |= self.take(&seed, address, connection, &connected).await?;
                 }
                 Outcome::Reached { seed, address, result: Err(error) } => {
                     let itself =
@@ -155,12 +155,33 @@ impl Seeker {
         Ok(found)
     }
 
-    /// Notes who was found where, and takes the connection into use unless there is one.
+    fn knows_others(&self) -> bool {
+        self.book.stores().iter().any(|store| *store != self.endpoint.store())
+    }
+
+    /// The named seeds, and the addresses that nodes have left. This node's former ones are among them.
+    fn all_seeds(&self) -> Vec<Seed> {
+        let view = self.view.borrow().clone();
+        let live = view.nodes.values().filter(|member| member.liveness == Liveness::Live);
+        let taken: BTreeSet<SocketAddr> = live
+            .flat_map(|member| {
+                [Some(member.facts.control), member.facts.public.map(|at| at.control)]
+            })
+            .flatten()
+            .collect();
+        let known = if self.knows_others() { self.book.known() } else { Vec::new() };
+        let left = known.into_iter().flat_map(|node| node.control).filter(|at| !taken.contains(at));
+        self.seeds.iter().cloned().chain(left.map(Seed::from)).collect()
+    }
+
+    /// Notes who was found where, and takes the connection into use unless the peer was `connected`
+    /// before the search and still is. One that has connected meanwhile may be using either connection.
     async fn take(
         &self,
         seed: &Seed,
         address: SocketAddr,
         connection: Connection,
+        connected: &[StoreId],
     ) -> Result<bool, AddressError> {
         let peer = connection.peer();
         let book = self.book.clone();
@@ -170,7 +191,7 @@ impl Seeker {
             Ok(Err(error)) => return Err(error),
             Err(error) => tracing::error!(%error, "cannot record an address"),
         }
-        if self.peers.existing(peer).is_some() {
+        if connected.contains(&peer) && self.peers.existing(peer).is_some() {
             connection.close(CloseCode::Done, "duplicate connection");
             return Ok(false);
         }
@@ -183,7 +204,11 @@ impl Seeker {
     fn known_ends(&self) -> BTreeSet<SocketAddr> {
         let mut known = self.own.clone();
         known.insert(self.endpoint.local_addr());
-        known.extend(self.book.control().addresses(self.endpoint.store()));
+        let view = self.view.borrow().clone();
+        if let Some(own) = view.nodes.get(&self.endpoint.store()) {
+            known.insert(own.facts.control);
+            known.extend(own.facts.public.map(|at| at.control));
+        }
         let connected = self.peers.connected();
         known.extend(
             connected.iter().filter_map(|s| self.peers.existing(*s)).map(|c| c.remote_addr()),

@@ -95,8 +95,7 @@ fn readdress(changes: Vec<(&'static Machine, Ipv4Addr)>) -> Box<dyn FnOnce()> {
     let restart = |(machine, address): (&'static Machine, Ipv4Addr)| {
         machine.reboot();
         machine.state().address = Some(address);
-        // A member is started without the token that it has joined with.
-        machine.state().join = None;
+        machine.forget_seeds();
         keep_down(machine)
     };
     let starts: Vec<_> = changes.into_iter().map(restart).collect();

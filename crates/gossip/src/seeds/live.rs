@@ -280,6 +280,22 @@ async fn half_of_a_mesh_with_new_addresses_finds_the_other_half() {
 }
 
 #[tokio::test]
+async fn nodes_that_come_back_with_each_others_addresses_find_each_other() {
+    for count in [2, 3] {
+        let mut disks = disks(count);
+        let nodes = met(&mut disks, &vec![loopback(); count.into()]).await;
+        let mut at = stop_all(nodes).await;
+        at.rotate_left(1);
+        let mut nodes = Vec::new();
+        for (disk, at) in disks.iter_mut().zip(at) {
+            nodes.push(disk.start(at, &[], &Record::default()).await);
+        }
+        all_see_all(&nodes).await;
+        stop_all(nodes).await;
+    }
+}
+
+#[tokio::test]
 async fn a_whole_mesh_with_new_addresses_meets_by_a_name_once_it_is_right() {
     let mut disks = disks(4);
     let nodes = met(&mut disks, &[loopback(); 4]).await;

@@ -172,6 +172,18 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_reaches_no_other_suggests_seeds_before_anything_forced() {
+        let mut sources = sources();
+        let me = sources.me;
+        sources.reports.retain(|node, _| *node == me);
+        for node in sources.nodes.iter_mut().filter(|node| node.store != me) {
+            node.liveness = Liveness::Unknown;
+        }
+        let texts = texts(&sources);
+        assert!(texts[0].contains("'seeds = ADDRESS'"), "{texts:?}");
+    }
+
+    #[test]
     fn an_unrelated_fault_is_a_problem_of_its_own() {
         let mut sources = sources();
         sources.nodes[2].liveness = Liveness::Suspected;

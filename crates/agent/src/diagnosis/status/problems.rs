@@ -14,6 +14,9 @@ use crate::rpc::Report;
 /// The most broken links that are listed, and the most services that are named for one.
 const MAX_LINKS: usize = 10;
 const MAX_NAMED: usize = 5;
+/// A node that reaches one peer learns all other addresses from it.
+const SEEDS_ADVICE: &str = ". If it has a new address, add 'seeds = ADDRESS' to \
+                            /etc/flocker/flocker.conf on this node, and restart the agent";
 
 pub(super) fn all(
     sources: &Sources,
@@ -50,6 +53,9 @@ pub(super) fn all(
 
 fn about_nodes(sources: &Sources) -> Vec<Finding> {
     let mut found = Vec::new();
+    let is_alone =
+        sources.nodes.iter().all(|it| it.store == sources.me || !sources.lives(it.store));
+    let seeds = if is_alone { SEEDS_ADVICE } else { "" };
     for node in &sources.nodes {
         let state = match node.liveness {
             Liveness::Suspected => "is not responding",
@@ -57,7 +63,7 @@ fn about_nodes(sources: &Sources) -> Vec<Finding> {
             Liveness::Live | Liveness::Removed => continue,
         };
         let text = format!("node {} {state}: start it, or check its network", node.name);
-        found.push(Finding::warning(Kind::NodeDown.of_node(&node.name), text));
+        found.push(Finding::warning(Kind::NodeDown.of_node(&node.name), text).detail(seeds));
     }
     for (store, report) in &sources.reports {
         let node = sources.name(*store);
