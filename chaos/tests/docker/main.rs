@@ -16,6 +16,7 @@ mod guarded;
 mod images;
 mod members;
 mod moves;
+mod network_changes;
 mod node_settings;
 mod peers;
 mod plugin;

@@ -9,6 +9,7 @@ use flocker_tasks::supervisor::Supervisor;
 
 mod connections;
 mod controller;
+mod firewall;
 mod gateways;
 mod neighbours;
 mod old_nodes;
@@ -29,6 +30,7 @@ pub async fn start(supervisor: &Supervisor, cx: &Arc<Context>, is_alone: bool) {
     cx.proxy.set_backend_network(cx.network.clone());
     spawn(supervisor, cx, "network", controller::run);
     spawn(supervisor, cx, "Docker's networks", neighbours::run);
+    spawn(supervisor, cx, "firewall", firewall::run);
     spawn(supervisor, cx, "primaries", primaries::run);
     spawn(supervisor, cx, "tunnel", peers::send_packets);
     spawn(supervisor, cx, "container connections", connections::run);

@@ -42,6 +42,7 @@ cfg_if::cfg_if! {
         mod naming;
         mod nested;
         pub mod network;
+        pub mod outgoing;
         mod overlay;
         mod populate;
         pub mod revive;

@@ -19,6 +19,7 @@ pub mod fuzzing;
 pub mod kernel;
 mod names;
 pub mod neighbours;
+pub mod outgoing;
 pub mod packet;
 pub mod probe;
 mod range;

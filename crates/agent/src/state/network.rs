@@ -101,6 +101,18 @@ pub struct Local {
     pub neighbours: BTreeMap<ServiceId, Ipv4Addr>,
 }
 
+/// Describes the first route that the containers cannot use, with a range that hides none.
+fn hidden_route(range: Range, routes: &[(Ipv4Addr, u8)]) -> Option<String> {
+    let hidden_by = |range: Range| routes.iter().find(|route| range.overlaps(**route));
+    let (network, bits) = hidden_by(range)?;
+    let free = Range::SUGGESTED.into_iter().find(|other| hidden_by(*other).is_none());
+    let free = free.map_or_else(|| "RANGE".to_owned(), |free| free.to_string());
+    Some(format!(
+        "their range {range} overlaps the node's route to {network}/{bits}; choose another with \
+         'flocker network range {free} --restart', which restarts all containers"
+    ))
+}
+
 pub struct NetworkState {
     me: StoreId,
     map: Map,
@@ -292,10 +304,8 @@ impl NetworkState {
     pub fn problem(&self) -> Option<String> {
         let (range, is_used) = (self.range(), self.router.borrow().is_some());
         let other = locked(&self.problems).values().find_map(Clone::clone);
-        self.installed.borrow().1.clone().or(other).or_else(|| {
-            let (network, bits) = is_used.then(kernel::node_routes)?.into_iter().find(|it| range.overlaps(*it))?;
-            Some(format!("their range {range} overlaps the node's route to {network}/{bits}; choose another with 'flocker network range'"))
-        })
+        let hidden = || is_used.then(kernel::node_routes).and_then(|all| hidden_route(range, &all));
+        self.installed.borrow().1.clone().or(other).or_else(hidden)
     }
 
     pub(crate) fn set_problem(&self, topic: &'static str, problem: Option<String>) {

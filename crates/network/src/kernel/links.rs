@@ -8,6 +8,9 @@ use super::Namespace;
 use super::netlink::{ACK, CREATE_OR_REPLACE, NESTED, Socket, attribute, find};
 
 mod policy;
+mod routes;
+
+pub use routes::node_routes;
 
 const RTM_NEWLINK: u16 = 16;
 const RTM_GETLINK: u16 = 18;
@@ -16,6 +19,7 @@ const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
+const RTM_GETROUTE: u16 = 26;
 const RTM_NEWNEIGH: u16 = 28;
 const RTM_DELNEIGH: u16 = 29;
 const RTM_GETNEIGH: u16 = 30;
@@ -306,27 +310,4 @@ impl Links {
             )
         })
     }
-}
-
-/// The networks that this node has routes to. Default routes, also in a VPN's two halves, do not count,
-/// nor do Docker's bridges, whose containers are reached at cluster addresses.
-#[must_use]
-pub fn node_routes() -> Vec<(Ipv4Addr, u8)> {
-    let route = |line: &str| {
-        let [device, network, _, _, _, _, _, mask, ..] =
-            line.split_whitespace().collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
-        let bits = u8::try_from(u32::from_str_radix(mask, 16).ok()?.count_ones()).ok()?;
-        let network = u32::from_str_radix(network, 16).ok()?.to_ne_bytes().into();
-        let is_dockers =
-            device == "docker0" || device.strip_prefix("br-").is_some_and(|id| id.len() == 12);
-        (bits >= 8 && !is_dockers).then_some((network, bits))
-    };
-    std::fs::read_to_string("/proc/thread-self/net/route")
-        .unwrap_or_default()
-        .lines()
-        .filter_map(route)
-        .collect()
 }

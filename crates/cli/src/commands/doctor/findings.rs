@@ -111,6 +111,7 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
     let obstacle = facts.network.as_ref().filter(|_| facts.docker.is_ok());
     found.extend(obstacle.map(|(why, fix)| problem("network", why, *fix)));
     found.push(firewall::judge(&facts.firewall, facts.ports, &facts.client_ports));
+    found.extend(facts.outgoing.as_ref().map(|(why, fix)| problem("firewall", why, *fix)));
     found
 }
 
@@ -223,6 +224,7 @@ mod tests {
             client_ports: BTreeSet::new(),
             stops_on_oom: false,
             network: None,
+            outgoing: None,
         }
     }
 
@@ -230,6 +232,7 @@ mod tests {
     fn each_fault_of_a_machine_is_one_finding_with_a_fix() {
         for (facts, wanted) in [
             (healthy(), None),
+            (Facts { outgoing: Some(("x".into(), "restart it")), ..healthy() }, Some("restart it")),
             (Facts { stops_on_oom: true, ..healthy() }, Some("OOMPolicy")),
             (Facts { agent: Err(ApiError::internal("x")), ..healthy() }, Some("start flocker")),
             (Facts { enabled: Some(false), ..healthy() }, Some("enable flocker")),

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use flocker_api::{ApiError, Status};
 use flocker_base::Name;
+#[cfg(target_os = "linux")]
+use flocker_engine::docker::outgoing;
 use flocker_engine::docker::uses_selinux;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -44,6 +46,8 @@ pub(super) struct Facts {
     /// Why containers would get no network, and the fix.
     pub(super) network: Option<(String, &'static str)>,
     pub(super) firewall: Firewall,
+    /// Why containers cannot reach other machines, and the fix.
+    pub(super) outgoing: Option<(String, &'static str)>,
 }
 
 pub(super) async fn inspect(
@@ -87,6 +91,10 @@ pub(super) async fn inspect(
             .collect(),
         network: network_obstacle().await,
         firewall,
+        #[cfg(target_os = "linux")]
+        outgoing: Box::pin(outgoing::problem(&socket)).await.map(|why| (why, outgoing::REMEDY)),
+        #[cfg(not(target_os = "linux"))]
+        outgoing: None,
     }
 }
 

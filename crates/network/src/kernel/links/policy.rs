@@ -6,12 +6,11 @@ use std::net::Ipv4Addr;
 
 use super::{
     AF_INET, DEFAULT, Links, NLM_F_CREATE, Prefix, RTA_DST, RTA_PRIORITY, RTM_DELROUTE,
-    RTM_NEWROUTE, RTM_NEWRULE, number, route,
+    RTM_GETROUTE, RTM_NEWROUTE, RTM_NEWRULE, number, route,
 };
 use crate::kernel::netlink::{CREATE_OR_REPLACE, attribute, find};
 use crate::source_routes::{Hop, SourceRoutes};
 
-const RTM_GETROUTE: u16 = 26;
 const RTM_DELRULE: u16 = 33;
 const RTM_GETRULE: u16 = 34;
 const RTN_UNREACHABLE: u8 = 7;
@@ -29,7 +28,7 @@ const HEADER_BYTES: usize = 12;
 const PRIORITY: u32 = 32_765;
 const DIVERTED_TABLE: u32 = 101;
 
-fn field(message: &[u8], kind: u16) -> Option<[u8; 4]> {
+pub(super) fn field(message: &[u8], kind: u16) -> Option<[u8; 4]> {
     find(message.get(HEADER_BYTES..)?, &[kind])?.first_chunk().copied()
 }
 
