@@ -202,22 +202,20 @@ impl Seeded {
     }
 
     /// Populates the member from the bundle's archive if it is missing or outdated. No container may have
-    /// it mounted.
+    /// it mounted. Only [`Self::merge`] tells of a directory that a service has put in a new file's place.
     ///
     /// # Errors
     /// If the file system fails. The member is then as it was, or missing.
     pub fn populate(&self, archive: &Path) -> io::Result<()> {
-        let (state, member) = (self.state()?, self.root.join(self.member.as_str()));
-        if matches!(state, Seed::Current | Seed::Modified) {
-            return Ok(());
+        match self.state()? {
+            Seed::Current | Seed::Modified => return Ok(()),
+            Seed::Outdated => return self.merge(archive, None).map(drop),
+            Seed::Missing => {}
         }
         let staging = self.unpack(archive)?;
         let content = bundle::content(&staging);
-        if state == Seed::Outdated {
-            fs::rename(&member, staging.join("replaced"))?;
-        }
         self.mark_applied(&merge::Files::read(&content)?)?;
-        fs::rename(content, member)?;
+        fs::rename(content, self.root.join(self.member.as_str()))?;
         fs::remove_dir_all(staging)
     }
 }

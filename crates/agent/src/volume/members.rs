@@ -123,7 +123,7 @@ async fn populate(cx: &Context, volume: &VolumeSpec, seeded: Seeded) -> Result<(
         Seed::Current | Seed::Outdated | Seed::Modified => return Ok(()),
     }
     let archive = cx.bundles.archive(&seeded.bundle);
-    if state != Seed::Modified {
+    if state == Seed::Missing {
         return spawn_blocking(move || seeded.populate(&archive)).await?.map_err(failed);
     }
     let (bundle, store) = (seeded.bundle.clone(), Arc::clone(&cx.bundles));
