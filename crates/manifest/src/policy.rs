@@ -13,6 +13,9 @@ pub const MIN_SIZE: u64 = 1024 * 1024;
 
 /// The label of a service that has `restart-on-data-loss: false`.
 pub const RESTART_ON_DATA_LOSS: &str = "org.flocker.restart-on-data-loss";
+
+/// The label with the number of seconds for which a pull satisfies the policy `always`. It is not deployed.
+pub const PULL_PERIOD: &str = "org.flocker.pull-period";
 /// The label with a service's `fixed-primary`: `true` or `false`.
 pub const FIXED_PRIMARY: &str = "org.flocker.fixed-primary";
 

@@ -18,7 +18,7 @@ use flocker_documents::isolation::Mark;
 use flocker_manifest::log_directory::LogDirectory;
 use flocker_manifest::mirror::Mirrors;
 use flocker_manifest::naming::Naming;
-use flocker_manifest::policy::{FIXED_PRIMARY, RESTART_ON_DATA_LOSS};
+use flocker_manifest::policy::{FIXED_PRIMARY, PULL_PERIOD, RESTART_ON_DATA_LOSS};
 use flocker_manifest::route::rules::Rules;
 use flocker_model::shared::Shared;
 use flocker_model::{
@@ -30,11 +30,12 @@ use serde_json::{Map, Value, json};
 const BEHAVIOUR: &str = "org.flocker.behaviour";
 const BASELINE: &str = "org.flocker.baseline";
 /// The labels that hold settings, and are not the user's.
-pub const LABELS: [&str; 9] = [
+pub const LABELS: [&str; 10] = [
     BEHAVIOUR,
     BASELINE,
     FIXED_PRIMARY,
     RESTART_ON_DATA_LOSS,
+    PULL_PERIOD,
     Mirrors::LABEL,
     Shared::LABEL,
     Rules::LABEL,
@@ -103,6 +104,9 @@ pub trait Decode {
     /// Whether it is restarted when the data of a dependency goes back.
     fn restarts_on_data_loss(&self) -> bool;
 
+    /// For how long a pull satisfies its policy. Only the request for a deployment has this.
+    fn pull_period(&self) -> Option<Duration>;
+
     /// The database cluster that it is a member of.
     fn ensemble(&self) -> Option<String> {
         self.policy().member_of.filter(|name| !name.is_empty())
@@ -161,6 +165,10 @@ impl Decode for ContainerOptions {
 
     fn restarts_on_data_loss(&self) -> bool {
         self.label(RESTART_ON_DATA_LOSS).is_none()
+    }
+
+    fn pull_period(&self) -> Option<Duration> {
+        self.label(PULL_PERIOD)?.parse().ok().map(Duration::from_secs)
     }
 
     fn is_one_off_only(&self) -> bool {
@@ -245,10 +253,12 @@ pub fn hashed(service: &ServiceSpec) -> Cow<'_, ServiceSpec> {
 }
 
 /// Applies the labels by which `flocker compose` creates a service without starting it, or recreates it.
+/// Removes those that concern only one deployment.
 pub(crate) fn apply_directives(new: &mut ServiceSpec, old: Option<&ServiceSpec>) {
     let Some(options) = new.engine.options_mut() else { return };
     new.stopped |= old.is_none() && options.label(NO_START).is_some();
     options.set_label(NO_START, None);
+    options.set_label(PULL_PERIOD, None);
     if let Some(old) = old.filter(|_| options.label(RECREATED).is_none()) {
         options.set_label(RECREATED, old.options().label(RECREATED).map(str::to_owned));
     }

@@ -76,6 +76,8 @@ annotations! {
     PROMOTED_REPLICA: "promoted-replica/" ServiceId => bool, TEXT, IGNORED;
     PROJECT: "project/" Name => History, JSON,
         "the project cannot be deployed, because its volumes could be mistaken";
+    /// When an image with a periodic pull policy was last pulled and for which node, by a hash of its name.
+    PULLED: "pulled/" String => (flocker_base::WallTime, StoreId), JSON, "the next deployment pulls the image";
     REWIND: "rewind/" VolumeId => Rewind, JSON, "the services that depend on the volume are not restarted";
     SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,
         "the job does not run until it is removed and deployed again";

@@ -26,6 +26,7 @@ pub mod mirrors;
 pub mod nodes;
 pub mod primaries;
 pub mod projects;
+pub mod pulls;
 pub mod restores;
 pub mod rewinds;
 pub mod saved_secrets;

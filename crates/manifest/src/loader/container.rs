@@ -1,5 +1,7 @@
 //! The keys that define a container: where its image comes from, and how the image is run.
 
+use std::time::Duration;
+
 use flocker_model::{ContainerSpec, PullPolicy};
 
 use super::build::{self, Build};
@@ -7,6 +9,7 @@ use super::diagnostics::Log;
 use super::section::{self, Section};
 use super::translate::Context;
 use crate::error::Problem;
+use crate::policy::PULL_PERIOD;
 use crate::read;
 use crate::yaml::{Node, Value};
 
@@ -31,9 +34,15 @@ pub(super) fn read(
         ..ContainerSpec::default()
     };
     spec.options.platform = service.value("platform", log, platform).flatten();
-    let pull_policy = service.value("pull_policy", log, pull_policy);
-    spec.options.pull_policy = pull_policy.filter(|_| !is_built).unwrap_or(PullPolicy::Missing);
-    service.ignore(&["pull_refresh_after"], "the image is pulled at every deployment", log);
+    let refresh = service.value("pull_refresh_after", log, |node, path| {
+        period(read::text(node, path)?)
+            .ok_or_else(|| section::invalid(node, path, "a duration", "24h"))
+    });
+    let pull = service.value("pull_policy", log, |node, path| periodic_policy(node, path, refresh));
+    if let Some((policy, period)) = pull.filter(|_| !is_built) {
+        spec.options.pull_policy = policy;
+        spec.options.set_label(PULL_PERIOD, period.map(|period| period.as_secs().to_string()));
+    }
     let fields = service.section("build", log);
     let build = is_built.then(|| {
         if spec.image.is_empty() {
@@ -72,11 +81,28 @@ fn platform(node: &Node, path: &str) -> Result<Option<String>, Problem> {
 }
 
 pub(super) fn pull_policy(node: &Node, path: &str) -> Result<PullPolicy, Problem> {
-    match read::text(node, path)? {
-        "missing" | "if_not_present" | "build" => Ok(PullPolicy::Missing),
-        "never" => Ok(PullPolicy::Never),
-        "always" | "refresh" | "daily" | "weekly" => Ok(PullPolicy::Always),
-        policy if policy.starts_with("every_") => Ok(PullPolicy::Always),
-        _ => Err(section::invalid(node, path, "a pull policy", "always")),
-    }
+    periodic_policy(node, path, None).map(|(policy, _)| policy)
+}
+
+/// A policy, and for how long a pull satisfies it. `refresh` is the value of `pull_refresh_after`.
+fn periodic_policy(
+    node: &Node,
+    path: &str,
+    refresh: Option<Duration>,
+) -> Result<(PullPolicy, Option<Duration>), Problem> {
+    let period = match read::text(node, path)? {
+        "missing" | "if_not_present" | "build" => return Ok((PullPolicy::Missing, None)),
+        "never" => return Ok((PullPolicy::Never, None)),
+        "always" => return Ok((PullPolicy::Always, None)),
+        "refresh" => return Ok((PullPolicy::Always, refresh)),
+        "daily" => period("1d"),
+        "weekly" => period("1w"),
+        other => other.strip_prefix("every_").and_then(period),
+    };
+    let period = period.ok_or_else(|| section::invalid(node, path, "a pull policy", "always"))?;
+    Ok((PullPolicy::Always, Some(period)))
+}
+
+fn period(text: &str) -> Option<Duration> {
+    humantime::parse_duration(text).ok()
 }

@@ -75,6 +75,7 @@ async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), Api
         }
         Request::Pull { image, platform, logins, reply } => {
             pull(cx, &image, platform.as_deref(), &logins).await?;
+            flocker_releases::deployment::project_images::record_pull(cx, &image, false);
             respond(stream, reply, cx.name.clone()).await?;
         }
         Request::Define(request, reply) => {

@@ -39,3 +39,24 @@ async fn a_demanded_pull_that_fails_refuses_the_deployment_although_the_image_is
     );
     assert_eq!(cluster.nodes[0].service("web"), before);
 }
+
+#[tokio::test]
+async fn a_periodic_pull_is_demanded_only_once_its_period_has_passed() {
+    let file = |policy: &str| format!("services: {{web: {{image: web, pull_policy: {policy}}}}}");
+    let mut cluster = TestCluster::with_containers(1).await;
+    cluster.override_docker(0, |head| head.contains("/images/create").then_some((200, "{}")));
+    cluster.up(&file("daily")).await;
+    cluster.settle().await;
+    let before = cluster.running("web").await.1;
+    cluster.override_docker(0, |head| head.contains("/images/create").then_some((500, "{}")));
+    tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+    for policy in ["daily", "weekly", "every_1h30m", "refresh, pull_refresh_after: 1d"] {
+        cluster.try_up(&file(policy)).await.expect(policy);
+    }
+    cluster.settle().await;
+    assert_eq!(cluster.running("web").await.1.started, before.started);
+    for policy in ["every_10s", "always"] {
+        let error = cluster.try_up(&file(policy)).await.expect_err(policy);
+        assert!(error.message.contains("cannot pull"), "{error}");
+    }
+}

@@ -40,6 +40,7 @@ impl Images {
                 && builds.iter().all(|build| build.tag != container.image)
             {
                 container.options.pull_policy = policy;
+                container.options.set_label(flocker_manifest::policy::PULL_PERIOD, None);
             }
         }
     }

@@ -82,7 +82,7 @@ pub(super) async fn is_available(cx: &Context, container: &ContainerSpec) -> boo
 
 /// Chooses among the images that nodes have under one tag. In this order:
 ///
-/// 1. at the first deployment, or with `pull_policy: always`, the image of the node `me`;
+/// 1. at the first deployment, or if the node `me` has made a demanded pull, the image of that node;
 /// 2. an image that was created since `before` was pinned;
 /// 3. the image that has replaced `before` on the node from which that came;
 /// 4. `before`.
@@ -91,11 +91,12 @@ fn choose(
     found: &[&ImagePin],
     before: Option<&ImagePin>,
     container: &ContainerSpec,
+    has_pulled: bool,
 ) -> Option<ImagePin> {
     let on = |node| found.iter().copied().find(|it| it.source == node);
     let newest = found.iter().copied().max_by_key(|it| (it.created, it.source == Some(me)));
     let built = container.pin.as_ref().and_then(|built| found.iter().find(|it| it.id == built.id));
-    let pulled = on(Some(me)).filter(|_| container.options.pull_policy == PullPolicy::Always);
+    let pulled = on(Some(me)).filter(|_| has_pulled);
     let chosen = built.copied().or(pulled).or_else(|| match before {
         None => on(Some(me)).or(newest),
         Some(before) => {
@@ -222,7 +223,8 @@ pub(super) async fn pin_with(
         let mut found = Vec::from_iter(&found);
         // A pin restarts it, which only a new image justifies.
         let is_exempt = old_node(cx).is_some() || (is_unpinned && !keep_newest(&mut found));
-        container.pin = choose(cx.me, &found, before, container).filter(|_| !is_exempt);
+        let has_pulled = flocker_records::pulls::is_pulled_on(&view, container, cx.me);
+        container.pin = choose(cx.me, &found, before, container, has_pulled).filter(|_| !is_exempt);
         let Some(pin) = &container.pin else { continue };
         let same = surveyed.iter().filter(|(name, found)| *name == image && found.id == pin.id);
         for node in same.filter_map(|(_, found)| found.source) {
@@ -256,7 +258,7 @@ mod tests {
 
     fn deploy(on: u8, found: &[ImagePin], before: Option<&ImagePin>) -> ImagePin {
         let (me, found) = (StoreId::from_bytes([on; 16]), Vec::from_iter(found));
-        choose(me, &found, before, &ContainerSpec::default()).expect("a pin")
+        choose(me, &found, before, &ContainerSpec::default(), false).expect("a pin")
     }
 
     #[test]

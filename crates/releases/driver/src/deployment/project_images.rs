@@ -19,7 +19,9 @@ use flocker_gossip::model::{ContainerOptions, ImagePin, PullPolicy};
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::project::{Images, unit};
 use flocker_plan::image_layout::ImageLayout;
+use flocker_plan::model::Decode as _;
 use flocker_records::images::architecture;
+use flocker_records::pulls;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
@@ -41,19 +43,23 @@ const MAX_PEERS: usize = 16;
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One request for each of a deployment's images.
-fn wanted(deployment: &Deployment, logins: &Logins) -> Vec<InspectImage> {
+fn wanted(cx: &Context, deployment: &Deployment, logins: &Logins) -> Vec<InspectImage> {
+    let (view, now) = (cx.map_view(), cx.clock.wall());
+    let policy = |container| pulls::policy(&view, container, now);
     let mut containers: Vec<_> =
         deployment.services.iter().filter_map(|draft| draft.engine.container()).collect();
-    containers.sort_by_key(|container| container.options.pull_policy == PullPolicy::Always);
-    let options: BTreeMap<_, _> =
-        containers.iter().map(|container| (&container.image, &container.options)).collect();
-    let request = |(image, options): (&String, &ContainerOptions)| {
+    containers.sort_by_key(|container| policy(container) == PullPolicy::Always);
+    let options: BTreeMap<_, _> = containers
+        .into_iter()
+        .map(|container| (&container.image, (&container.options, policy(container))))
+        .collect();
+    let request = |(image, (options, policy)): (&String, (&ContainerOptions, PullPolicy))| {
         let mut logins = logins.clone();
         logins.retain(|host, _| host == registry::of(image));
         InspectImage {
             image: image.clone(),
             platform: options.platform.clone(),
-            fetch: Some(options.pull_policy),
+            fetch: Some(policy),
             logins,
         }
     };
@@ -73,13 +79,16 @@ impl Fetches {
             let now = cx.now();
             all.retain(|_, (asked, fetch)| fetch.peek().is_none() || now - *asked < KEPT);
             let image = request.image.clone();
-            let (asked, fetch) =
-                all.entry(image.clone()).or_insert_with(|| (now, self.start(cx, request)));
+            let mut containers = deployment.services.iter().filter_map(|it| it.engine.container());
+            let is_periodic =
+                containers.any(|it| it.image == image && it.options.pull_period().is_some());
+            let start = || (now, self.start(cx, request, is_periodic));
+            let (asked, fetch) = all.entry(image.clone()).or_insert_with(start);
             *asked = now;
             (image, fetch.clone())
         };
         let (images, fetches): (Vec<String>, Vec<Fetch>) =
-            wanted(deployment, logins).into_iter().map(begin).unzip();
+            wanted(cx, deployment, logins).into_iter().map(begin).unzip();
         let Ok(outcomes) = timeout(FETCH_DEADLINE, join_all(fetches.clone())).await else {
             let late = images.into_iter().zip(fetches).filter(|(_, fetch)| fetch.peek().is_none());
             return Err(late.map(|(image, _)| image).collect());
@@ -98,17 +107,32 @@ impl Fetches {
         require(cx, deployment, &images).await
     }
 
-    fn start(&self, cx: &Arc<Context>, request: InspectImage) -> Fetch {
+    fn start(&self, cx: &Arc<Context>, request: InspectImage, is_periodic: bool) -> Fetch {
         let tasks = cx.tasks.clone();
         let cx = Arc::clone(cx);
         let turns = Arc::clone(&self.turns);
         let fetch = async move {
             let _turn = turns.acquire().await;
-            fetch_anywhere(&cx, &request).await
+            let layout = fetch_anywhere(&cx, &request).await?;
+            if request.fetch == Some(PullPolicy::Always) && layout.pull_error.is_none() {
+                record_pull(&cx, &request.image, is_periodic);
+            }
+            Ok(layout)
         };
         let fetch = fetch.boxed().shared();
         tasks.spawn(fetch.clone());
         fetch
+    }
+}
+
+/// Begins a new period for an image that has just been pulled, if this or an earlier deployment has given it one.
+pub fn record_pull(cx: &Context, image: &str, is_periodic: bool) {
+    let view = cx.map_view();
+    if (is_periodic || pulls::is_recorded(&view, image))
+        && let Err(error) =
+            cx.map.edit_annotated(&[], &pulls::record(&view, image, cx.me, cx.clock.wall()))
+    {
+        tracing::warn!(%error, image, "cannot record a pull, so the next deployment repeats it");
     }
 }
 
@@ -130,14 +154,13 @@ pub async fn require(
     for draft in &deployment.services {
         let Some(container) = draft.engine.container() else { continue };
         let is_new = || view.services().all(|service| *unit(&service.spec) != draft.name);
+        let must_pull = pulls::policy(&view, container, cx.clock.wall()) == PullPolicy::Always;
         let failure = match images.get(&container.image) {
             Some(Ok(layout)) => layout
                 .pull_error
                 .as_ref()
                 .map(|why| format!("cannot pull '{}': {why}", container.image)),
-            Some(Err(why)) if container.options.pull_policy == PullPolicy::Always || is_new() => {
-                Some(why.clone())
-            }
+            Some(Err(why)) if must_pull || is_new() => Some(why.clone()),
             _ => None,
         };
         if let Some(why) = failure {
@@ -261,7 +284,7 @@ pub async fn inspect(cx: &Context, deployment: &Deployment) -> Images {
         Some((request.image, Ok(layout)))
     };
     let all =
-        stream::iter(wanted(deployment, &Logins::new())).map(one).buffer_unordered(MAX_FETCHES);
+        stream::iter(wanted(cx, deployment, &Logins::new())).map(one).buffer_unordered(MAX_FETCHES);
     let found: Vec<_> = all.take_until(sleep(INSPECT_DEADLINE)).collect().await;
     found.into_iter().flatten().collect()
 }
