@@ -75,3 +75,49 @@ async fn check_edits(project: &Project) -> Result<()> {
     ensure!(said.contains("both you and a service have changed page"), "it said: {said}");
     project.expect("forge", "cat /site/page", "own\n").await
 }
+
+/// Its second port opens too late for the first to wait for it.
+const LATE: &str = "
+services:
+  late:
+    image: busybox:debian
+    command: [sh, -c, 'httpd -p 80 -h /data; sleep 8; [ ! -e /data/stuck ] || sleep 600; exec httpd -f -p 81 -h /data']
+    expose: [80]
+    stop_grace_period: 200ms
+    volumes: ['data:/data']
+volumes: {data: }
+";
+
+#[test]
+fn a_move_succeeds_only_once_a_late_port_is_open() {
+    fleet::run(&HOSTS, &["busybox"], async |fleet| Box::pin(check_late_port(fleet)).await)
+        .expect("it holds");
+}
+
+async fn check_late_port(fleet: &mut Fleet) -> Result<()> {
+    fleet.load(&["busybox"])?;
+    let project = Project::copy_of(fleet, &fixture("slow-starter")).await?;
+    project.write("compose.yaml", LATE)?;
+    project.deploy().await?;
+    let from = project.host_of("late").await?;
+    let to = HOSTS[(from + 1) % HOSTS.len()];
+    eventually("the late start is learnt", || async {
+        let preview = project.flocker(&["move", "late", "--to", to, "--dry-run", "--json"]).await?;
+        let start = serde_json::from_str::<serde_json::Value>(&preview)?["start_ms"].as_u64();
+        ensure!(start > Some(7000), "{preview}");
+        Ok(())
+    })
+    .await?;
+    let report = project.flocker(&["move", "late", "--to", to, "--json"]).await?;
+    let open = project.exec("late", "busybox netstat -ltn").await?;
+    ensure!(open.contains(":81 "), "the move has succeeded with these ports: {open}");
+    let report: serde_json::Value = serde_json::from_str(&report)?;
+    let [pause, elapsed] = ["pause_ms", "elapsed_ms"].map(|field| report[field].as_u64());
+    ensure!(pause.map(|pause| pause + 4000) < elapsed, "the first port has waited: {report}");
+
+    project.exec("late", "touch /data/stuck").await?;
+    let said = format!("{:?}", project.move_to("late", from).await);
+    ensure!(said.contains("port 81 of slow-starter-late did not become ready"), "{said}");
+    ensure!(project.host_of("late").await? == from, "the service has not stayed on the target");
+    fleet.mesh.judge_logs()
+}

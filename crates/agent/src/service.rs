@@ -14,7 +14,7 @@ pub mod pairs;
 pub mod progress;
 pub mod resizing;
 pub mod secrets;
-mod startup;
+pub mod startup;
 pub mod stateless;
 pub mod stats;
 pub mod turns;

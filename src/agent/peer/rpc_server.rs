@@ -14,7 +14,9 @@ use flocker_agent::context::{Context, barrier};
 use flocker_agent::diagnosis::log_directories;
 use flocker_agent::diagnosis::reports::{own_findings, own_page};
 use flocker_agent::rpc::{self, AddedRequest, Reply, Request};
-use flocker_agent::service::{gate, images, local_data, pairs, progress, stateless, stats, turns};
+use flocker_agent::service::{
+    gate, images, local_data, pairs, progress, startup, stateless, stats, turns,
+};
 use flocker_agent::state::gate::Intent;
 use flocker_agent::volume::{eligibility, pending_edits, replica_gc, services};
 use flocker_base::{StoreId, VolumeId, WallTime};
@@ -148,6 +150,7 @@ async fn answer_added(
                 .unwrap_or_else(Reply::Refused)
         }
         AddedRequest::ProbeStorage(all) => return rpc::encode(&node_checks::probe(&all).await),
+        AddedRequest::Awaited(volume) => return rpc::encode(&startup::awaited(cx, volume)),
         AddedRequest::LogDirectories => return rpc::encode(&log_directories::own(cx).await),
     })
 }

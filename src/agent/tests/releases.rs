@@ -12,6 +12,7 @@ mod restore_points;
 mod revisions;
 mod run_definition;
 mod services;
+mod slow_starts;
 mod spec_diff;
 mod standalone;
 mod ways_back;

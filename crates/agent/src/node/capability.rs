@@ -62,10 +62,12 @@ pub enum Capability {
     Dns = 26,
     /// They neither hold a floating address nor report on it.
     FloatingAddresses = 27,
+    /// They hold no connections to a port that a new instance opens late.
+    HeldPorts = 28,
 }
 
 impl Capability {
-    const LAST: Self = Self::FloatingAddresses;
+    const LAST: Self = Self::HeldPorts;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -92,6 +94,7 @@ impl Capability {
             Self::RouteRules => "use a route with a path, a wildcard or a rule",
             Self::Dns => "use a DNS challenge",
             Self::FloatingAddresses => "add a floating address",
+            Self::HeldPorts => "wait for each port of a service",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

@@ -48,6 +48,8 @@ pub enum AddedRequest {
     PendingStop(flocker_gossip::map::Amendment, u64),
     /// Answered with whether the receiver passes each of these.
     ProbeStorage(Vec<flocker_model::shared::Probe>),
+    /// Answered with what the volume's services have yet to serve on the receiver.
+    Awaited(VolumeId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

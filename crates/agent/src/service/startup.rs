@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, ServiceId};
+use flocker_base::{BootTime, ServiceId, VolumeId};
 use flocker_engine::Instance;
 use flocker_gossip::map::Annotation;
-use flocker_proxy::{Answered, PortHold};
+use flocker_gossip::model::ServiceSpec;
+use flocker_proxy::{Answered, PortHold, ProxyConfig};
 use flocker_records::annotations::{STARTUP, STARTUP_REQUESTS};
 use flocker_records::instance::limits::LOADING_HOLD;
 use flocker_records::startup::{self, Request, Startup};
@@ -37,6 +38,40 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 const SAMPLE_BATCH: Duration = Duration::from_millis(100);
 const UNAVAILABLE: &[u8] = b"503";
 const NOT_FOUND: &[u8] = b"404";
+
+/// How long a service has last taken to start, on any node. Nothing waits for the start of a job.
+pub fn start_time(cx: &Context, service: &ServiceSpec) -> Option<Duration> {
+    let learnt = Startup::of(&cx.map_view(), service.id).time();
+    learnt.or_else(|| cx.services.readiness.took(service.id)).filter(|_| !service.options().job)
+}
+
+/// A warning if a restart or a move of the service is likely to outlast the time for which requests are held.
+pub fn slow_start(cx: &Context, service: &ServiceSpec) -> Option<String> {
+    let hold = ProxyConfig::default().max_hold;
+    let pauses = service.volume_id().is_some() && !service.stopped;
+    let time = start_time(cx, service).filter(|time| pauses && *time >= hold)?;
+    Some(format!(
+        "service {}: its last start took {} s, and requests are held for {} s: some are likely to fail",
+        service.name,
+        time.as_secs(),
+        hold.as_secs()
+    ))
+}
+
+/// What the services of a volume have yet to serve on this node. Empty once they are ready again.
+pub fn awaited(cx: &Context, volume: VolumeId) -> Vec<String> {
+    let mut found = Vec::new();
+    for service in cx.services_of(volume).iter().filter(|service| !service.options().job) {
+        let all = locked(&cx.network.awaited_ports);
+        let ports = all.iter().filter(|(id, _)| *id == service.id);
+        found.extend(ports.map(|(_, port)| format!("port {port} of {}", service.name)));
+    }
+    // An instance that has exited holds no port.
+    if found.is_empty() && cx.holds(volume).is_some() && cx.serves(volume).is_none() {
+        found.push("the service".to_owned());
+    }
+    found
+}
 
 /// The start of one instance.
 pub(super) struct Start<'a> {

@@ -29,6 +29,7 @@ pub mod connections;
 mod depose;
 pub mod estimate;
 pub mod evacuate;
+mod late_ports;
 pub mod prepare;
 pub mod promote;
 pub mod relief;
@@ -82,7 +83,7 @@ pub(crate) async fn run(
     let began = cx.clock.boot();
     let mut steps =
         Steps { cx, lock: &lock, progress, began, intent, drain_within: DRAIN_DEADLINE };
-    if let Some(warning) = estimate::slow_start(cx, plan.volume.id) {
+    for warning in estimate::slow_starts(cx, plan.volume.id) {
         steps.tell("warning", &warning, StepState::Done);
     }
     let prepared = async {
@@ -105,9 +106,12 @@ pub(crate) async fn run(
     let now = cx.clock.boot();
     let abandoned = switched.as_ref().map_or(0, |switched| switched.abandoned);
     connections::report_carried(&steps, plan.volume.id, carried + abandoned);
-    drop(steps);
+    let Steps { progress, .. } = steps;
     until_cleared(cx, clearing).await;
     drop(lock);
+    if switched.is_ok() {
+        late_ports::until_served(cx, plan, held_at, (began, &progress)).await?;
+    }
     match switched {
         Ok(Switched { epoch, drained, .. }) => Ok(MoveReport {
             service: plan.service.name.clone(),
@@ -115,7 +119,7 @@ pub(crate) async fn run(
             to: cx.name_of(plan.target),
             epoch,
             pause_ms: millis(now - held_at),
-            elapsed_ms: millis(now - began),
+            elapsed_ms: millis(cx.clock.boot() - began),
             ended: drained.iter().map(|it| it.tunnels_ended + it.answers_ended).sum::<usize>()
                 + abandoned,
             cut: drained.iter().map(|it| it.tunnels_cut + it.answers_ended).sum(),

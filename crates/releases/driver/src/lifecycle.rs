@@ -48,6 +48,10 @@ pub async fn run(
         barrier::require_current(cx).await?;
     }
     let batches = plan(cx, request)?;
+    let restarted = batches.iter().filter(|batch| batch.verb == Verb::Restart);
+    for name in restarted.flat_map(|batch| &batch.services) {
+        services::warn_of_slow_start(cx, name, &progress);
+    }
     let limit = request.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
     execute(cx, operation, &batches, limit, &progress).await?;
     Ok(batches.into_iter().flat_map(|batch| batch.services).collect())

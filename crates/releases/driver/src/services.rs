@@ -81,7 +81,10 @@ pub async fn run(
             };
             ServiceChanged { services, text }
         }
-        ServiceRequest::Restart { service } => restart(cx, &service, &progress).await?,
+        ServiceRequest::Restart { service } => {
+            warn_of_slow_start(cx, &service, &progress);
+            restart(cx, &service, &progress).await?
+        }
         ServiceRequest::Stop { service } => set_stopped(cx, &service, true, &progress).await?,
         ServiceRequest::Start { service } => set_stopped(cx, &service, false, &progress).await?,
         ServiceRequest::Scale { service, instances } => {
@@ -89,6 +92,17 @@ pub async fn run(
         }
     };
     Ok(ServiceReply::Changed(changed))
+}
+
+/// Says so if requests are likely to fail while the service restarts.
+pub(crate) fn warn_of_slow_start(cx: &Context, name: &Name, progress: &mpsc::Sender<Progress>) {
+    let view = cx.map_view();
+    let warning =
+        view.service_named(name).and_then(|it| flocker_agent::service::startup::slow_start(cx, it));
+    if let Some(text) = warning {
+        let (step, state) = ("warning".to_owned(), flocker_api::StepState::Done);
+        drop(progress.try_send(Progress { step, text, state, elapsed_ms: 0 }));
+    }
 }
 
 pub async fn restart(

@@ -7,6 +7,7 @@ use flocker_agent::context::lookup::find_service;
 use flocker_agent::context::{Context, barrier, operation};
 use flocker_agent::diagnosis::lifecycle::check_can_start;
 use flocker_agent::secrets;
+use flocker_agent::service::startup;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_agent::volume::pending_edits::starts;
 use flocker_base::Name;
@@ -57,10 +58,13 @@ pub(crate) async fn run(
         let specs = names.iter().map(|name| find_service(cx, name));
         starts::cancel_stops(cx, &specs.collect::<Result<Vec<_>, _>>()?).await?;
     }
+    let mut warnings = Vec::new();
     for name in names {
-        Box::pin(apply(cx, find_service(cx, name)?, change)).await?;
+        let spec = find_service(cx, name)?;
+        warnings.extend(startup::slow_start(cx, &spec).filter(|_| change == Change::Restart));
+        Box::pin(apply(cx, spec, change)).await?;
     }
-    Ok(Vec::new())
+    Ok(warnings)
 }
 
 async fn apply(cx: &Arc<Context>, spec: ServiceSpec, change: Change) -> Result<(), ApiError> {

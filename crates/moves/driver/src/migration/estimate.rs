@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use flocker_agent::context::Context;
+use flocker_agent::service::startup;
 use flocker_agent::volume::handover::bring_up_to_date;
-use flocker_api::{ApiError, Forecast};
+use flocker_api::{ApiError, Forecast, PlannedMove};
 use flocker_base::VolumeId;
 use flocker_base::clock::millis;
-use flocker_proxy::ProxyConfig;
-use flocker_records::startup::Startup;
 
 use super::Move;
 
@@ -35,21 +34,20 @@ pub async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiError> {
     })
 }
 
-/// How long the slowest service of a volume has last taken to start, on any node.
+/// How long the slowest service of a volume has last taken to start.
 fn start_time(cx: &Context, volume: VolumeId) -> Option<Duration> {
-    let view = cx.map_view();
-    let time = |id| Startup::of(&view, id).time().or_else(|| cx.services.readiness.took(id));
-    cx.services_of(volume).iter().filter(|it| !it.options().job).filter_map(|it| time(it.id)).max()
+    cx.services_of(volume).iter().filter_map(|service| startup::start_time(cx, service)).max()
 }
 
-/// A warning if a start is likely to outlast the time for which requests are held.
-pub(super) fn slow_start(cx: &Context, volume: VolumeId) -> Option<String> {
-    let hold = ProxyConfig::default().max_hold;
-    let seconds = start_time(cx, volume).filter(|time| *time >= hold)?.as_secs();
-    Some(format!(
-        "its last start took {seconds} s, and requests are held for {} s: some are likely to fail",
-        hold.as_secs()
-    ))
+/// A warning for each service of a volume whose start is likely to outlast the time for which requests are held.
+pub(crate) fn slow_starts(cx: &Context, volume: VolumeId) -> Vec<String> {
+    cx.services_of(volume).iter().filter_map(|service| startup::slow_start(cx, service)).collect()
+}
+
+/// The same for a move that is named after one of its services.
+pub(crate) fn slow_starts_in(cx: &Context, planned: &PlannedMove) -> Vec<String> {
+    let volume = cx.map_view().service_named(&planned.name).and_then(|it| it.spec.volume_id());
+    volume.map(|volume| slow_starts(cx, volume)).unwrap_or_default()
 }
 
 /// How long it takes to snapshot and send what changes within a moment.

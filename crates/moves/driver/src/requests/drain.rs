@@ -28,6 +28,7 @@ use tokio::sync::mpsc;
 
 use super::placement::shown;
 use crate::context::MoveContext;
+use crate::migration::estimate;
 use crate::migration::relief;
 
 const MAX_NODES: usize = 1000;
@@ -70,7 +71,8 @@ pub(super) async fn mark(
         preview_addresses(cx, &nodes, &mut report);
     }
     let lost = if is_drain { lost_files(cx, &nodes).await } else { Vec::new() };
-    report.notes.extend_from_slice(&lost);
+    let slow = Vec::from_iter(report.moves.iter().flat_map(|it| estimate::slow_starts_in(cx, it)));
+    report.notes.extend(lost.iter().chain(&slow).cloned());
     if request.dry_run {
         report.summary = format!("{names} would be {mark}; nothing was changed");
         return Ok(report);
@@ -81,10 +83,8 @@ pub(super) async fn mark(
         return Err(ApiError::new(ErrorCode::CannotPlace, text)
             .hint("nothing was changed; add capacity, or move the rest with --partial"));
     }
-    for text in lost {
-        let step = "files".to_owned();
-        drop(progress.try_send(Progress { step, text, state: StepState::Done, elapsed_ms: 0 }));
-    }
+    warn(progress, "files", lost);
+    warn(progress, "warning", slow);
     set_availability(cx, &nodes, mark)?;
     report.summary = format!("{names} {verb} {mark}");
     if is_drain {
@@ -94,6 +94,13 @@ pub(super) async fn mark(
         correct(cx, &mut report);
     }
     Ok(report)
+}
+
+pub(super) fn warn(progress: &mpsc::Sender<Progress>, step: &str, warnings: Vec<String>) {
+    for text in warnings {
+        let step = step.to_owned();
+        drop(progress.try_send(Progress { step, text, state: StepState::Done, elapsed_ms: 0 }));
+    }
 }
 
 fn set_availability(

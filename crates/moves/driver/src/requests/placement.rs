@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use super::drain;
 use super::moves::move_service;
 use crate::context::MoveContext;
-use crate::migration::relief;
+use crate::migration::{estimate, relief};
 
 pub async fn handle(
     cx: &Arc<MoveContext>,
@@ -79,10 +79,13 @@ async fn rebalance(
         let lost =
             local_data::listed(&view).filter(|(.., data)| data.group.contains(&planned.name));
         report.notes.extend(lost.map(|(.., data)| data.to_string()));
+        let slow = estimate::slow_starts_in(cx, &planned);
+        report.notes.extend_from_slice(&slow);
         if dry_run {
             report.moves.push(planned);
             continue;
         }
+        drain::warn(progress, "warning", slow);
         let PlannedMove { name, from, to, reason, .. } = &planned;
         let request = MoveRequest { service: name.clone(), to: Destination::Node(to.clone()) };
         let moved = move_service(cx, request, (false, Some(reason)), &mpsc::channel(1).0).await;

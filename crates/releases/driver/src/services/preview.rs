@@ -7,6 +7,7 @@ use flocker_agent::context::colocation::Deploying;
 use flocker_agent::context::lookup;
 use flocker_agent::context::nodes::old_node;
 use flocker_agent::secrets;
+use flocker_agent::service::startup;
 use flocker_api::{
     ApiError, Change, ChangeKind, ChangedRecord, FieldChange, PlanReply, PlannedChange,
 };
@@ -58,7 +59,27 @@ pub fn plan_records(
         plan.drop_baselines(&existing, &old.name);
     }
     route_rules::admit(cx, &mut plan, &existing, project.map(|(record, _)| record))?;
+    plan.shortfalls.extend(slow_starts(cx, &deployment, &plan, &existing));
     Ok((plan, existing))
+}
+
+/// Warns of the services that the plan restarts, and whose requests are likely to fail meanwhile.
+fn slow_starts(
+    cx: &ReleaseContext,
+    deployment: &Deployment,
+    plan: &Plan,
+    existing: &Existing,
+) -> Vec<String> {
+    let is_restarted = |old: &ServiceSpec| {
+        let is_redefined = plan.services.iter().any(|new| new.id == old.id)
+            && !plan.policy_only(existing).contains(old.name.as_str());
+        is_redefined
+            || secrets::deployed(cx, deployment).is_ok_and(|(changed, _)| {
+                changed.iter().any(|new| old.secrets.iter().any(|own| own.secret == new.name))
+            })
+    };
+    let warning = |old| startup::slow_start(cx, old).filter(|_| is_restarted(old));
+    existing.services.values().filter_map(warning).collect()
 }
 
 /// What the deployment would do now.
