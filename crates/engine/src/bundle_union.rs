@@ -39,9 +39,12 @@ impl Comparison {
             this.newer.insert(path, entry.header().entry_type().is_dir());
             Ok(())
         })?;
-        for_each_entry(older, &mut |path, entry| {
-            if this.lacks(&path) && !entry.header().entry_type().is_dir() {
-                this.deleted.push(path.iter().skip(1).collect());
+        for_each_entry(older, &mut |path, _| {
+            // A directory is followed by its entries, which stand for it.
+            let name: PathBuf = path.iter().skip(1).collect();
+            if this.lacks(&path) {
+                this.deleted.pop_if(|last| name.parent() == Some(last.as_path()));
+                this.deleted.push(name);
             }
             Ok(())
         })?;
@@ -54,7 +57,7 @@ impl Comparison {
             && path.ancestors().all(|parent| self.newer.get(parent) != Some(&false))
     }
 
-    /// The files and links that only the older bundle has, relative to its directory.
+    /// The files, links and empty directories that only the older bundle has, relative to its directory.
     #[must_use]
     pub fn deleted(&self) -> &[PathBuf] {
         &self.deleted
@@ -125,6 +128,11 @@ mod tests {
         bundle::unpack(&archive, &copy).expect("unpacks");
         let read = |path: &str| fs::read_to_string(bundle::content(&copy).join(path)).expect(path);
         assert_eq!([&long, "index", "cache"].map(read), ["photo", "new", "now a file"]);
+
+        fs::create_dir_all(temporary.path().join("spool/queue/empty")).expect("creates");
+        let spool = pack("spool", &[("index", "old")]);
+        let comparison = Comparison::of(&spool, &newer).expect("compares");
+        assert_eq!(comparison.deleted(), [Path::new("queue/empty")], "Git has no such directory");
 
         let placeholder = pack("checkout", &[(".gitkeep", "")]);
         assert!(!Comparison::of(&older, &placeholder).expect("compares").has_data());

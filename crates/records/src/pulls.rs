@@ -14,7 +14,7 @@ use flocker_plan::model::Decode as _;
 use crate::annotations::PULLED;
 
 /// The record of an image that no service has is kept for this long, as its deployment may be under way.
-const KEPT: Duration = Duration::from_hours(24);
+const KEPT: Duration = Duration::from_secs(24 * 3600);
 
 fn key(image: &str) -> String {
     blake3::hash(image.as_bytes()).to_hex()[..32].to_owned()
