@@ -117,7 +117,7 @@ async fn check_late_port(fleet: &mut Fleet) -> Result<()> {
 
     project.exec("late", "touch /data/stuck").await?;
     let said = format!("{:?}", project.move_to("late", from).await);
-    ensure!(said.contains("port 81 of slow-starter-late did not become ready"), "{said}");
+    ensure!(said.contains("port 81 of ") && said.contains("did not become ready"), "{said}");
     ensure!(project.host_of("late").await? == from, "the service has not stayed on the target");
     fleet.mesh.judge_logs()
 }
