@@ -111,7 +111,8 @@ async fn check_late_port(fleet: &mut Fleet) -> Result<()> {
     let report = project.flocker(&["move", "late", "--to", to, "--json"]).await?;
     let open = project.exec("late", "busybox netstat -ltn").await?;
     ensure!(open.contains(":81 "), "the move has succeeded with these ports: {open}");
-    let report: serde_json::Value = serde_json::from_str(&report)?;
+    let report: serde_json::Value =
+        serde_json::from_str(report.lines().last().unwrap_or_default())?;
     let [pause, elapsed] = ["pause_ms", "elapsed_ms"].map(|field| report[field].as_u64());
     ensure!(pause.map(|pause| pause + 4000) < elapsed, "the first port has waited: {report}");
 
