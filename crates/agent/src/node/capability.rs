@@ -66,10 +66,12 @@ pub enum Capability {
     TrashMoves = 28,
     /// They cannot tell what a host path has, and promote a volume without looking.
     HostPaths = 29,
+    /// They hold no connections to a port that a new instance opens late.
+    HeldPorts = 30,
 }
 
 impl Capability {
-    const LAST: Self = Self::HostPaths;
+    const LAST: Self = Self::HeldPorts;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -98,6 +100,7 @@ impl Capability {
             Self::FloatingAddresses => "add a floating address",
             Self::TrashMoves => "move a volume that is in the trash",
             Self::HostPaths => "inspect a host path",
+            Self::HeldPorts => "wait for each port of a service",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

@@ -56,6 +56,8 @@ pub enum AddedRequest {
     PromoteAllowingEmpty(flocker_api::PromoteRequest),
     /// Moves a volume without services from the receiver to this node.
     MoveVolume(VolumeId, StoreId),
+    /// Answered with what the volume's services have yet to serve on the receiver.
+    Awaited(VolumeId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
