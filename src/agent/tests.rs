@@ -2,6 +2,7 @@
 //! beside their code, where they run sooner.
 
 mod annotations;
+mod command_line;
 mod context;
 mod databases;
 mod diagnosis;

@@ -312,12 +312,12 @@ table! {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volumes_leave_a_pool_whose_file_is_deleted_and_the_node_gets_a_new_one() {
+async fn volumes_leave_a_pool_whose_file_is_replaced_and_the_node_gets_a_new_one() {
     let mut cluster = Cluster::start(Storage::Btrfs, 3).await.expect("a cluster");
     let scenario = async {
         let master = cluster.mesh.master(0).await?;
         let other = (master + 1) % NODES.len();
-        cluster.shell(master, "", "rm pool.btrfs")?;
+        cluster.shell(master, "", "rm pool.btrfs; touch pool.btrfs")?;
         cluster.await_critical(other, "was deleted or replaced").await?;
         let has_left =
             |status: &Status| running_on(status).is_some_and(|node| node != NODES[master].0);

@@ -12,8 +12,6 @@ pub struct LostCopy {
     pub epoch: Epoch,
     /// What is wrong with the copy.
     pub reason: String,
-    /// Whether its files are whole, but older than they were.
-    pub is_older: bool,
     /// When the newest snapshot that it still has was taken.
     pub snapshot: Option<WallTime>,
 }

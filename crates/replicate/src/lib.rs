@@ -12,7 +12,7 @@
 //!
 //! ```layers
 //! replicator tree
-//! session dir dual btrfs zfs remote_tree transfer
+//! session dir dual missing btrfs zfs remote_tree transfer
 //! backend
 //! file_tree
 //! fs

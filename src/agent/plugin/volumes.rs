@@ -274,6 +274,15 @@ async fn take(cx: &Arc<Context>, volume: &VolumeSpec, id: &str) -> Result<Option
     if cx.service_of(volume.id).is_some() || cx.instance_of(volume.id).is_some() {
         return Ok(None);
     }
+    if !flocker_agent::volume::presence::check(cx, volume.id)
+        .await
+        .map_err(|error| error.to_string())?
+    {
+        return Err(format!(
+            "{} has lost data of volume {}; see 'flocker status'",
+            cx.name, volume.name
+        ));
+    }
     let (shared, volume, id) = (Arc::clone(cx), volume.id, id.to_owned());
     // Whoever waits for it may be gone when it is done.
     let counting = spawn_blocking(move || {

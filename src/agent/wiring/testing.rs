@@ -30,7 +30,6 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 mod backup_store;
-mod command_line;
 mod containers;
 mod members;
 mod tests;
@@ -43,7 +42,6 @@ use crate::api::client::Client;
 use crate::api::{TokenCreate, TokenOperations as _};
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
-pub(crate) use command_line::advice;
 use members::MemberView;
 
 /// One service `db` with the volume `data`, which has one replica if there is a node for it.
@@ -127,7 +125,7 @@ pub(crate) struct TestNode {
     space: Arc<Space>,
     /// A passive node keeps open what its controllers would have taken.
     _resources: Option<Resources>,
-    directory: TempDir,
+    pub(crate) directory: TempDir,
 }
 
 /// The nodes of this region have plain directories beside their pool.

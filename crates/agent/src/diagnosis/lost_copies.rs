@@ -93,7 +93,7 @@ fn advise(
     away: &[Name],
     now: WallTime,
 ) -> (String, Option<String>) {
-    let mut ways = vec!["put the files back, which loses nothing".to_owned()];
+    let mut ways = vec!["move the original back, which loses nothing".to_owned()];
     ways.extend(away.iter().map(|node| format!("bring back {node}, which has a replica")));
     ways.extend(choices.iter().map(|(node, taken_at)| {
         let age = humantime::format_duration(Duration::from_secs(

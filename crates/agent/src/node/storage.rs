@@ -153,6 +153,13 @@ impl Opening<'_> {
         if site.is_requested()
             && let Some(pool) = site.pool_without_file()
         {
+            // Whatever has taken the file's place is not known to be a pool of this node.
+            let (file, aside) =
+                (site.file(), format!("replaced-{}", self.clock.wall().as_millis()));
+            if file.exists() {
+                std::fs::rename(&file, file.with_extension(aside))
+                    .with_context(|| format!("cannot move {} away", file.display()))?;
+            }
             pool.detach()?;
         }
         let missing = site.missing().filter(|_| site.pool_without_file().is_none());

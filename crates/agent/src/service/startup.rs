@@ -67,7 +67,7 @@ pub fn awaited(cx: &Context, volume: VolumeId) -> Vec<String> {
         found.extend(ports.map(|(_, port)| format!("port {port} of {}", service.name)));
     }
     // An instance that has exited holds no port.
-    if found.is_empty() && cx.holds(volume).is_some() && cx.serves(volume).is_none() {
+    if found.is_empty() && cx.serves(volume).is_none() {
         found.push("the service".to_owned());
     }
     found

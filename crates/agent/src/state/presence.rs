@@ -22,8 +22,6 @@ type Heads = BTreeMap<VolumeId, (Epoch, Head)>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
     pub reason: String,
-    /// Whether its files are whole, but older than they were.
-    pub is_older: bool,
 }
 
 #[derive(Debug)]

@@ -38,6 +38,18 @@ pub fn keeps_nothing(cx: &Context, volume: VolumeId) -> bool {
     member.is_some_and(|listed| kept_part(&view, &listed.spec).is_none())
 }
 
+/// Whether the volume may be created anew here: it is to start empty, or only holds the lease of pinned services.
+pub fn needs_no_data(cx: &Context, volume: VolumeId) -> bool {
+    let view = cx.map_view();
+    let mounts = |service: &ServiceSpec| {
+        service.volume.as_ref().is_some_and(|mount| !mount.path.is_empty())
+            || service.options().mounts.iter().any(|mount| mount.part().is_some())
+    };
+    let is_unused =
+        cx.pinned_by(volume).is_some() && !view.services_with(volume).any(|it| mounts(it));
+    is_unused || keeps_nothing(cx, volume)
+}
+
 /// Withdraws the request of a replacement that has failed or was interrupted.
 pub fn cancel(cx: &Context, volume: VolumeId) -> Result<(), MapError> {
     let Some(service) = requested(cx, volume) else { return Ok(()) };

@@ -233,7 +233,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     let knows_nothing = former.is_none() && cx.replicator.head(volume).is_none();
     let backend = Arc::clone(&cx.backend);
     let is_there = spawn_blocking(move || backend.exists(volume)).await??;
-    let needs_data = cx.placement(volume).is_some() && !emptying::keeps_nothing(cx, volume);
+    let needs_data = cx.placement(volume).is_some() && !emptying::needs_no_data(cx, volume);
     if (knows_nothing || !is_there) && needs_data {
         // It was given up meanwhile, or somebody removed it by hand: an empty folder must not take the place
         // of what others hold, nor stand for election with what it had.

@@ -30,20 +30,18 @@ type Found = Result<Option<Head>, BackendError>;
 
 /// What is wrong with a copy that has had this snapshot. An error if the storage cannot tell. Pure.
 fn judge(had: Option<Head>, must_exist: bool, found: Found) -> Result<Option<Loss>, BackendError> {
-    let (reason, is_older) = match (found, had) {
+    let reason = match (found, had) {
         (Ok(Some(has)), Some(had)) if has < had => {
-            (format!("its copy has gone back from snapshot {had} to {has}"), true)
+            format!("its copy has gone back from snapshot {had} to {has}")
         }
-        (Ok(None), Some(had)) => (format!("its copy has no snapshot, but had {had}"), true),
+        (Ok(None), Some(had)) => format!("its copy has no snapshot, but had {had}"),
         (Ok(_), _) => return Ok(None),
         (Err(BackendError::NoVolume(_)), None) if !must_exist => return Ok(None),
-        (Err(BackendError::NoVolume(_)), _) => ("its copy is missing".to_owned(), false),
-        (Err(BackendError::Damaged { path, reason }), _) => {
-            (format!("{}: {reason}", path.display()), false)
-        }
+        (Err(BackendError::NoVolume(_)), _) => "its copy is missing".to_owned(),
+        (Err(BackendError::Damaged { path, reason }), _) => format!("{}: {reason}", path.display()),
         (Err(error), _) => return Err(error),
     };
-    Ok(Some(Loss { reason, is_older }))
+    Ok(Some(Loss { reason }))
 }
 
 fn known_head(cx: &Context, volume: VolumeId) -> Option<Head> {
@@ -65,7 +63,7 @@ async fn correct_head(cx: &Context, volume: VolumeId) {
 }
 
 /// Checks a copy, and returns whether it is whole.
-pub(super) async fn check(cx: &Context, volume: VolumeId) -> Result<bool, StepError> {
+pub async fn check(cx: &Context, volume: VolumeId) -> Result<bool, StepError> {
     match cx.volumes.promoted.epoch(volume) {
         Some(epoch) => check_writable(cx, volume, epoch).await,
         None => check_replica(cx, volume).await,
@@ -77,7 +75,7 @@ async fn check_writable(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<
     let is_settled = || cx.volumes.promoted.is_writable(volume, epoch);
     let was_settled = is_settled();
     let had = presence.raise(volume, epoch, known_head(cx, volume));
-    let must_exist = cx.placement(volume).is_some() && !emptying::keeps_nothing(cx, volume);
+    let must_exist = cx.placement(volume).is_some() && !emptying::needs_no_data(cx, volume);
     let loss = judge(had, must_exist, inspect(cx, volume).await?)?;
     if !was_settled || !is_settled() {
         // It was promoted or demoted meanwhile.
@@ -104,7 +102,7 @@ async fn check_replica(cx: &Context, volume: VolumeId) -> Result<bool, StepError
     let name = cx.with_names(&volume.to_string());
     let text = format!("{} has lost its replica of volume {name}: {}", cx.name, loss.reason);
     cx.events.add_news(cx.clock.wall(), "copy.lost", &name, text);
-    let repaired = if is_damaged { repair_replica(cx, volume).await } else { Ok(()) };
+    let repaired = if is_damaged { repair(cx, volume).await } else { Ok(()) };
     correct_head(cx, volume).await;
     if let Some((_, master)) = cx.volumes.masters.of(volume).filter(|(_, master)| *master != cx.me)
         && let Err(error) =
@@ -115,7 +113,8 @@ async fn check_replica(cx: &Context, volume: VolumeId) -> Result<bool, StepError
     repaired.map(|()| false)
 }
 
-async fn repair_replica(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
+/// Makes a damaged copy able to receive a stream.
+pub async fn repair(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
     let epoch = cx.leases.floor(volume);
     let _shut = cx.replicator.shut(volume, epoch).await;
     let (backend, keep) = (Arc::clone(&cx.backend), keep(cx, epoch));
@@ -124,6 +123,7 @@ async fn repair_replica(cx: &Context, volume: VolumeId) -> Result<(), StepError>
         .and_then(|()| backend.check_presence(volume))
     {
         Err(BackendError::Damaged { .. }) => backend.set_aside(volume, &keep),
+        Err(BackendError::NoVolume(_)) => Ok(()),
         other => other.map(drop),
     };
     Ok(spawn_blocking(repair).await??)
@@ -176,11 +176,14 @@ fn next_replicas(cx: &Context, after: Option<VolumeId>) -> Vec<VolumeId> {
 pub(super) async fn publish(cx: &Context) {
     let (view, presence) = (cx.map_view(), &cx.volumes.presence);
     let describe = |volume: VolumeId| {
-        let Loss { reason, is_older } = presence.loss(volume)?;
+        let mut reason = presence.loss(volume)?.reason;
+        if cx.docker_volumes.has_mounted(volume) {
+            reason.push_str("; first stop the containers that Docker runs on it there");
+        }
         let led = cx.volumes.masters.of(volume).filter(|(_, master)| *master == cx.me);
         let epoch = cx.volumes.promoted.epoch(volume).max(led.map(|(epoch, _)| epoch))?;
         let snapshot = cx.replicator.head(volume).map(|(_, taken_at)| taken_at);
-        LOST_COPY.update(&view, &(volume, cx.me), &LostCopy { epoch, reason, is_older, snapshot })
+        LOST_COPY.update(&view, &(volume, cx.me), &LostCopy { epoch, reason, snapshot })
     };
     let mut changes = Vec::from_iter(presence.lost_volumes().into_iter().filter_map(describe));
     let past = LOST_COPY
@@ -232,19 +235,19 @@ mod tests {
         let head = |seq| Some(Head::new(Epoch::new(0, 1), seq));
         let gone = || Err(BackendError::NoVolume(VolumeId::from_bytes([1; 16])));
         let damaged = Err(BackendError::Damaged { path: "/live".into(), reason: "gone".into() });
-        for (had, must_exist, found, is_older) in [
-            (head(5), true, Ok(head(5)), None),
-            (head(5), true, Ok(head(6)), None),
-            (None, true, Ok(None), None),
-            (None, false, gone(), None),
-            (head(5), true, Ok(head(4)), Some(true)),
-            (head(5), true, Ok(None), Some(true)),
-            (head(5), false, gone(), Some(false)),
-            (None, true, gone(), Some(false)),
-            (None, false, damaged, Some(false)),
+        for (had, must_exist, found, is_lost) in [
+            (head(5), true, Ok(head(5)), false),
+            (head(5), true, Ok(head(6)), false),
+            (None, true, Ok(None), false),
+            (None, false, gone(), false),
+            (head(5), true, Ok(head(4)), true),
+            (head(5), true, Ok(None), true),
+            (head(5), false, gone(), true),
+            (None, true, gone(), true),
+            (None, false, damaged, true),
         ] {
             let loss = judge(had, must_exist, found).expect("a verdict");
-            assert_eq!(loss.map(|loss| loss.is_older), is_older, "{had:?} {must_exist}");
+            assert_eq!(loss.is_some(), is_lost, "{had:?} {must_exist}");
         }
         let failing = BackendError::io("read", "/live", std::io::ErrorKind::TimedOut);
         assert!(judge(head(5), true, Err(failing)).is_err());

@@ -8,14 +8,19 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
-use flocker_base::Head;
 use flocker_base::sync::locked;
+use flocker_base::{Head, durable};
 
 use super::state::{Live, State};
 use super::volume::Volume;
 use crate::error::{BackendError, Result};
 use crate::fs::remains::lost;
 use crate::model::Keep;
+
+/// Has the identity of a live directory while that is lost, so that the next process accepts no other either.
+const MISSED: &str = "missed";
+const VERSION: u8 = 1;
+const MAX_NOTE: usize = 64;
 
 /// A directory's inode and its time of birth: a file system gives a number out again.
 pub(super) type Identity = (u64, Option<SystemTime>);
@@ -28,6 +33,13 @@ fn directory(path: &Path) -> Result<Option<Metadata>> {
     match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         found => Ok(Some(found.map_err(|e| BackendError::io("inspect", path, e))?)),
+    }
+}
+
+fn remove_note(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if path.exists() => Err(BackendError::io("remove", path, error)),
+        _ => Ok(()),
     }
 }
 
@@ -55,20 +67,30 @@ impl Volume {
         Ok(state.newest().map(|kept| kept.info.head))
     }
 
-    /// Fails unless the live directory is the one that this process has found first.
+    /// Fails unless the live directory is the one that this process has found first, or that an earlier one has missed.
     pub(super) fn check_live(&self) -> Result<()> {
-        let path = self.path("live");
-        let found = directory(&path)?.ok_or_else(|| lost(&path, "it is missing"))?;
+        let (path, note) = (self.path("live"), self.path(MISSED));
         let mut known = locked(&self.live_identity);
-        let is_same = match *known {
-            Some(known) => known == identity(&found),
-            None => !self.is_new_and_empty(&path, &found)?,
-        };
-        if !is_same {
-            return Err(lost(&path, "it was replaced"));
+        if known.is_none() {
+            let noted = durable::read(&note, VERSION, MAX_NOTE)?;
+            *known = noted.and_then(|(_, bytes)| postcard::from_bytes(&bytes).ok());
         }
-        *known = Some(identity(&found));
-        Ok(())
+        let reason = match (directory(&path)?, *known) {
+            (None, _) => "it is missing",
+            (Some(found), Some(known)) if known != identity(&found) => "it was replaced",
+            (Some(found), None) if self.is_new_and_empty(&path, &found)? => "it was replaced",
+            (Some(found), _) => {
+                *known = Some(identity(&found));
+                return remove_note(&note);
+            }
+        };
+        if let Some(bytes) = known.and_then(|known| postcard::to_stdvec(&known).ok())
+            && !note.exists()
+            && let Err(error) = durable::write(&note, VERSION, &bytes)
+        {
+            tracing::warn!(%error, "cannot record that a live directory is lost");
+        }
+        Err(lost(&path, reason))
     }
 
     /// A state directory that was copied to another disk has new directories too, but they are not empty. One that
@@ -97,6 +119,42 @@ impl Volume {
         work.cache = None;
         fs::create_dir_all(&path).map_err(|e| BackendError::io("create", &path, e))?;
         *locked(&self.live_identity) = directory(&path)?.as_ref().map(identity);
-        Ok(())
+        remove_note(&self.path(MISSED))
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
+mod tests {
+    use flocker_base::{Epoch, VolumeId, WallTime};
+
+    use super::*;
+    use crate::{Backend as _, DirBackend, Still};
+
+    #[test]
+    fn a_replaced_directory_gets_no_snapshot_and_stays_lost_until_the_original_returns() {
+        let home = tempfile::tempdir().expect("a directory");
+        let volume = VolumeId::from_bytes([1; 16]);
+        let snapshot = |backend: &DirBackend, guid| {
+            backend.snapshot(volume, Epoch::new(0, 1), WallTime::default(), [guid; 16], &Still)
+        };
+        let backend = DirBackend::open(home.path()).expect("opens");
+        backend.create(volume).expect("creates");
+        let live = backend.promote(volume).expect("promotes");
+        fs::write(live.join("orders"), "february").expect("writes");
+        snapshot(&backend, 1).expect("takes it");
+
+        let away = home.path().join("away");
+        fs::rename(&live, &away).expect("moves");
+        fs::create_dir(&live).expect("creates");
+        fs::write(live.join("orders"), "january").expect("writes");
+        assert!(matches!(snapshot(&backend, 2), Err(BackendError::Damaged { .. })));
+        drop(backend);
+        let backend = DirBackend::open(home.path()).expect("opens");
+        assert!(matches!(backend.check_presence(volume), Err(BackendError::Damaged { .. })));
+
+        fs::remove_dir_all(&live).expect("removes");
+        fs::rename(&away, &live).expect("moves");
+        backend.check_presence(volume).expect("it is back");
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use flocker_base::VolumeId;
 
-use crate::agent::wiring::testing::{TestCluster, advice, eventually};
+use crate::agent::tests::command_line::advice;
+use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::api::{Attention, Operations as _};
 
 const PHOTOS: &str = "/mnt/photos";
@@ -187,4 +188,37 @@ async fn the_volume_of_a_new_host_path_goes_to_the_node_that_has_it() {
             async || (node_of_app(&cluster).await == other.cx.name.as_str()).then_some(());
         eventually("it runs where the path is", is_there).await;
     }
+}
+
+#[tokio::test]
+async fn a_node_that_has_lost_the_volume_but_not_the_path_continues_with_the_replicas_data() {
+    let (cluster, volume) = album(2).await;
+    let node = &cluster.nodes[1];
+    node.cx.backend.destroy(volume, &flocker_replicate::Destroy::Everything).unwrap();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let problems = node.api.status().await.unwrap().attention;
+    let command = problems[0].command.as_deref().unwrap();
+    node.run(&format!("{command} --yes")).await.unwrap();
+    assert_eq!(node_of_app(&cluster).await, "node-2");
+    assert_eq!(node.read(volume, "theme"), "dark");
+}
+
+#[tokio::test]
+async fn a_service_with_only_a_host_path_returns_without_any_replica() {
+    let mut cluster = TestCluster::with_containers(3).await;
+    cluster.nodes[2].create_host_path(PHOTOS, &["one.jpg"]);
+    cluster
+        .up("services: {app: {image: app, expose: [1], volumes: ['/mnt/photos:/photos']}}")
+        .await;
+    cluster.settle().await;
+    let volume = cluster.running("app").await.1.volume;
+    lose_last(&mut cluster).await;
+    for node in &cluster.nodes {
+        drop(node.cx.backend.destroy(volume, &flocker_replicate::Destroy::Everything));
+    }
+    cluster.nodes[1].create_host_path(PHOTOS, &["one.jpg"]);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let command = problem(&cluster).await.command.expect("status has advice");
+    cluster.nodes[0].run(&format!("{command} --yes")).await.unwrap();
+    assert_eq!(node_of_app(&cluster).await, "node-2");
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::agent::wiring::testing::{TestCluster, advice, eventually};
+use crate::agent::tests::command_line::advice;
+use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::api::Operations as _;
 
 const SHOP: &str = "

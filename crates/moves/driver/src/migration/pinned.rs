@@ -10,9 +10,10 @@ use flocker_agent::context::Context;
 use flocker_agent::context::host_paths::{ASK_TIMEOUT, promotion, survey};
 use flocker_agent::context::placement::master_of;
 use flocker_agent::context::replicas::replica_nodes;
+use flocker_agent::volume::presence;
 use flocker_api::{ApiError, Destination, ErrorCode};
 use flocker_base::{StoreId, VolumeId};
-use flocker_gossip::model::{Failover, ServiceSpec, VolumeSpec};
+use flocker_gossip::model::{Failover, VolumeSpec};
 use flocker_placement::host_paths::{Content, Survey};
 use flocker_records::ensembles::member_with;
 use flocker_records::host_paths::of_volume;
@@ -120,15 +121,16 @@ fn lack(cx: &Context, found: &Survey, paths: &[String], node: StoreId) -> Option
     Some(format!("{} {verb} in {}", cx.name_of(node), lacking.join(", ")))
 }
 
-/// Gets the newest live replica of a volume that was pinned to a lost node, if this node has none: the node with the
+/// Gets the newest live replica of a volume that was pinned to a lost node or a lost copy: the node with the
 /// host path cannot be chosen among the replicas, and without a master nothing else sends it one.
 pub(super) async fn fetch_replica(cx: &Arc<Context>, volume: &VolumeSpec) -> Result<(), ApiError> {
     let id = volume.id;
+    let own = cx.replicator.head(id).map(|(head, _)| head);
+    let has_lost_copy = cx.volumes.presence.loss(id).is_some() && cx.pinned_by(id).is_some();
     // The policy outlasts the service, which may have been removed with its node.
     let is_wanted = volume.policy.failover == Failover::Manual
         && member_with(&cx.map_view(), id).is_none()
-        && cx.replicator.head(id).is_none()
-        && (!cx.is_live(depose::last_node(cx, volume)) || cx.lost_copy(id).is_some())
+        && (has_lost_copy || (own.is_none() && !cx.is_live(depose::last_node(cx, volume))))
         && cx.map_view().node(&cx.me).is_some_and(|node| !node.witness);
     if !is_wanted {
         return Ok(());
@@ -142,7 +144,14 @@ pub(super) async fn fetch_replica(cx: &Arc<Context>, volume: &VolumeSpec) -> Res
         }
     }
     sources.sort_by_key(|(head, _)| Reverse(*head));
-    let Some(&(_, source)) = sources.first() else { return Ok(()) };
+    let Some(&(_, source)) = sources.first().filter(|(head, _)| Some(*head) > own) else {
+        return Ok(());
+    };
+    if has_lost_copy && own.is_none() {
+        // A copy without a record takes no stream.
+        let repaired = presence::repair(cx, id).await;
+        repaired.map_err(|error| ApiError::internal(error.to_string()))?;
+    }
     // The transfer outlasts the request, so that a large volume arrives too.
     let replicator = cx.replicator.clone();
     let fetch = cx.tasks.spawn(async move { replicator.fetch(id, source, MAX_FETCH_TIME).await });
@@ -157,14 +166,4 @@ pub(super) async fn fetch_replica(cx: &Arc<Context>, volume: &VolumeSpec) -> Res
         Err(_late) => Err(ApiError::new(ErrorCode::TimedOut, format!("{text} yet"))
             .hint("the copy continues: run the command again when it has arrived")),
     }
-}
-
-/// Whether a volume only holds the lease of pinned services, so that it needs no replica.
-pub(super) fn holds_no_data(cx: &Context, volume: VolumeId) -> bool {
-    let view = cx.map_view();
-    let mounts = |service: &ServiceSpec| {
-        service.volume.as_ref().is_some_and(|mount| !mount.path.is_empty())
-            || service.options().mounts.iter().any(|mount| mount.part().is_some())
-    };
-    cx.pinned_by(volume).is_some() && !view.services_with(volume).any(|service| mounts(service))
 }

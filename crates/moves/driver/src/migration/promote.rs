@@ -156,8 +156,7 @@ fn has_copy(
 ) -> Result<(), ApiError> {
     if cx.replicator.head(volume.id).is_some()
         || cx.holds(volume.id).is_some()
-        || emptying::keeps_nothing(cx, volume.id)
-        || pinned::holds_no_data(cx, volume.id)
+        || emptying::needs_no_data(cx, volume.id)
     {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use flocker_simulator::Host;
 use tokio::sync::oneshot;
 
-use super::TestNode;
+use crate::agent::wiring::testing::TestNode;
 
 impl TestNode {
     /// Runs a line that begins with `flocker`. Returns all that it prints, as an error if it fails.
