@@ -49,7 +49,8 @@ const fn command(storage: Storage, loss: Loss) -> &'static str {
         (Storage::Btrfs, Loss::Pool) => "rm pool.btrfs",
         (Storage::Zfs, Loss::LiveData | Loss::ReplacedLiveData) => {
             "for old in $(zfs list -H -o name -t snapshot -r tank/flocker/$id); do zfs release flocker $old || true; done; \
-             for set in $(zfs list -H -o name -r tank/flocker/$id | tail -n +2); do zfs destroy -r $set; done"
+             for set in $(zfs list -H -o name -r tank/flocker/$id | tail -n +2); do \
+               for try in $(seq 50); do zfs destroy -r $set && continue 2; sleep 0.1; done; exit 1; done"
         }
         (Storage::Zfs, Loss::Snapshots) => {
             "for old in $(zfs list -H -o name -t snapshot -r tank/flocker/$id); do \

@@ -58,3 +58,27 @@ pub(super) fn check(disk: &dyn Disk) -> Result<(), MapError> {
         _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    struct Inodes(Option<u64>);
+
+    impl Disk for Inodes {
+        fn free_bytes(&self) -> Option<u64> {
+            Some(1 << 40)
+        }
+
+        fn free_inodes(&self) -> Option<u64> {
+            self.0
+        }
+    }
+
+    #[test]
+    fn a_disk_without_inodes_is_full() {
+        let has_room = [Some(0), Some(MIN_INODES), None].map(|free| check(&Inodes(free)).is_ok());
+        assert_eq!(has_room, [false, true, true]);
+    }
+}

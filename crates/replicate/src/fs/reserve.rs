@@ -67,3 +67,18 @@ pub(crate) fn has_room(path: &Path, more: u64) -> Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incoming_stream_stops_at_the_reserve_of_a_small_pool() {
+        let step = |free: u64| {
+            let pool = PoolSpace { used_bytes: (640 - free) << 20, free_bytes: free << 20 };
+            next_step(pool, Path::new("/pool"))
+        };
+        assert_eq!(step(130).ok(), Some(STEP));
+        assert!(matches!(step(128), Err(BackendError::Full { .. })));
+    }
+}
