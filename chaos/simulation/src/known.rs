@@ -46,6 +46,9 @@ const ALL: &[KnownFault] = &[
         &["drill: the advised"], &["route add http://copy.test site' had exit 2"]),
     known("a route stays closed after its rule has gone with another release", &[Check::Converges],
         &["rejects clients of http://shop.test/old"], &["its service has no readable rule for it"]),
+    // Machines.
+    known("a member starts on an older pool that has its newest snapshot", &[Check::NoDataLost],
+        &["FAULT older pool"], &["the member"]),
 ];
 
 pub(crate) fn find(check: Check, text: &str) -> Option<&'static str> {
