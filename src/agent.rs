@@ -256,6 +256,8 @@ impl Agent {
                 return Err(error);
             }
         };
+        *flocker_base::sync::locked(&cx.health.watchdog) =
+            deadlines::slow_watchdog(options, &state_dir);
         if is_new_cluster(&cx, &state_dir, options) {
             migration::relief::enable(&cx);
         }

@@ -39,6 +39,7 @@ use crate::agent::diagnosis::{conflicts, mesh_status};
 use crate::agent::features::Features;
 use crate::api::dns::{DnsRequest, DnsStatus};
 use crate::api::https::HttpsAccount;
+use crate::api::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use crate::api::{
     AddressList, AddressRequest, ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames,
     ClusterStatus, DeployReply, DownRequest, Duplex, EventList, EventQuery, ExportRequest,
@@ -267,6 +268,13 @@ impl Operations for AgentOperations {
 
     async fn notify(&self, request: NotifyRequest) -> Result<ReceiverList, ApiError> {
         flocker_notifications::handle(&self.cx, request).await
+    }
+
+    async fn maintenance(
+        &self,
+        request: MaintenanceRequest,
+    ) -> Result<MaintenanceStatus, ApiError> {
+        flocker_routes::maintenance::requests::handle(&self.cx, request).await
     }
 
     async fn dns(&self, request: DnsRequest) -> Result<DnsStatus, ApiError> {

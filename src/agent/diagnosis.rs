@@ -11,6 +11,7 @@ use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
 use flocker_plan::model::{self, Unreadable};
 use flocker_records::view::sites_of;
+use flocker_routes::annotations::MAINTENANCE;
 use futures_util::future::BoxFuture;
 
 pub(crate) mod conflicts;
@@ -23,13 +24,21 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
         let (status, diagnosis) = examine(&cx, reports::REPORT_DEADLINE).await;
         let mut report = StatusReport::new(status, causes::entries(&diagnosis.problems));
         report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
-        report.route_rules = sites_of(&cx.map_view()).rules();
+        describe_routes(&cx.map_view(), &mut report);
         report.addresses = flocker_floating::diagnosis::list(&cx);
         report.primaries = primaries::routed(&cx);
         report.log_directories = log_directories::gather(&cx, &report.problems).await;
         report.member_volumes = Some(ensembles::member_volumes(&cx.map_view()));
         report
     })
+}
+
+fn describe_routes(view: &MapView, report: &mut StatusReport) {
+    let sites = sites_of(view);
+    report.route_rules = sites.rules();
+    report.closed_paths =
+        sites.closed().map(|(url, own)| (url.clone(), own.project.clone())).collect();
+    report.maintenance = MAINTENANCE.keys(view).collect();
 }
 
 /// What is wrong, for alerts. Nobody waits for it, so a busy node has more time to report than for a status.

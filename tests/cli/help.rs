@@ -70,6 +70,8 @@ const COMMANDS: &[&[&str]] = &[
     &["backup", "restore"],
     &["backup", "prune"],
     &["backup", "rm"],
+    &["maintenance", "on"],
+    &["maintenance", "off"],
     &["route", "add"],
     &["route", "ls"],
     &["route", "rm"],

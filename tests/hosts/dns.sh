@@ -117,6 +117,8 @@ for peer in 1 3; do setup inside 2 ip route add blackhole "10.77.0.$peer"; done
 check "an isolated writer leaves" soon 30 points_to 1 3
 refute "and does not write, though it reaches the name server" soon 8 points_to 2
 check "it says why" says 'not being updated: no majority' on 2 flocker status
+check "a provider that lego cannot use is refused" says 'cannot use the provider' flocker https enable --dns cloudflare --credentials token.env
+check "the former provider stays" says 'through rfc2136' flocker https status
 check "a name is removed" flocker dns rm www.shop.example
 check "its records remain" points_to 1 3
 equal "other records are as they were" "kept 2001:db8::1 $server" "$(lookup www TXT) $(lookup www AAAA) $(lookup ns A)"

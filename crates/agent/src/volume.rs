@@ -36,5 +36,6 @@ pub mod rewinds;
 pub mod services;
 mod sole_voter;
 pub mod staging;
+pub(crate) mod stamps;
 pub mod storage;
 mod triggers;

@@ -34,6 +34,7 @@ use flocker_manifest::Deployment;
 
 mod addresses;
 mod dns;
+mod maintenance;
 mod members;
 mod notifications;
 mod projects;

@@ -48,8 +48,8 @@ pub use flocker_documents::{
     VolumeLocation, VolumeRecovery, VolumeReply, VolumeRequest, VolumeState, VolumeStatus,
 };
 pub use flocker_documents::{
-    bundles, conflicts, dns, error, events, export, https, placement, projects, promote, recovery,
-    releases, requests, revisions, routes, secrets, services, status, volumes,
+    bundles, conflicts, dns, error, events, export, https, maintenance, placement, projects,
+    promote, recovery, releases, requests, revisions, routes, secrets, services, status, volumes,
 };
 pub use nodes::NodeOperations;
 pub use tokens::TokenOperations;
@@ -297,6 +297,14 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// Switches automatic HTTPS on, with a DNS challenge or an external account binding.
     async fn https_account(&self, _request: https::HttpsAccount) -> Result<HttpsStatus, ApiError> {
         Err(ApiError::internal("this agent does not support DNS challenges or account bindings"))
+    }
+
+    /// Switches a project's maintenance page on or off, or lists the pages.
+    async fn maintenance(
+        &self,
+        _request: maintenance::MaintenanceRequest,
+    ) -> Result<maintenance::MaintenanceStatus, ApiError> {
+        Err(ApiError::internal("this agent does not support maintenance pages"))
     }
 
     /// Lists, adds or removes the names whose records follow the nodes' health.

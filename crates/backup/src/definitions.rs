@@ -18,7 +18,7 @@ use flocker_notifications::records::sealing_name;
 use flocker_protocol::api_token::TokenId;
 use flocker_protocol::backup::{Attachments, Backup};
 use flocker_protocol::link::on_thread;
-use flocker_records::annotations::{NETWORK_RANGE, SCHEDULE};
+use flocker_records::annotations::{NETWORK_RANGE, ROUTE_RULE, SCHEDULE};
 use flocker_records::{groups, isolation, lifecycle, projects};
 use flocker_releases_core::ran;
 use flocker_restic::{Call, Restic, ResticError};
@@ -142,6 +142,7 @@ pub(crate) fn records(cx: &Context, settings: Option<&Settings>) -> Definitions 
 
 fn capture_cluster_settings(cx: &Context, all: &mut Definitions) {
     let view = cx.map_view();
+    all.route_rules = ROUTE_RULE.all(&view).collect();
     all.network_range = NETWORK_RANGE.readable(&view, &()).map(|range| range.to_string());
     let open = |sealed: &str| -> anyhow::Result<SecretValue> {
         let key = cx.certificate.sealing_key().map_err(anyhow::Error::msg)?;

@@ -463,7 +463,8 @@ impl Input<'_> {
             &mut self.current.routes.iter(),
             &mut self.current.service_specs(),
             &mut self.current.project_specs(),
-        );
+        )
+        .with_stored(self.current.route_rules.clone());
         let all = &self.selected.saved;
         for saved in &all.routes {
             let spec = all.service_specs().find(|spec| spec.id == saved.service);

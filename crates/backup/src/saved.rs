@@ -15,6 +15,7 @@ use flocker_plan::deploy::project::{set_of, unit};
 use flocker_plan::model::Decode as _;
 use flocker_protocol::backup::{Attachments, Backup, Policy};
 use flocker_records::lifecycle;
+use flocker_routes_core::sites::StoredRules;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,6 +45,9 @@ pub struct Definitions {
     /// The containers' addresses, unless those are the default.
     #[serde(default)]
     pub network_range: Option<String>,
+    /// The restrictions that outlive their routes, by URL.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) route_rules: StoredRules,
     /// The deployed files of projects that were taken from earlier definitions.
     #[serde(skip)]
     pub(crate) earlier_files: BTreeSet<String>,

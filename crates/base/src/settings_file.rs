@@ -1,7 +1,7 @@
 //! Reads files of `NAME = VALUE` lines as people write them and editors save them. Pure.
 
-/// The numbered lines of a file in UTF-8 or UTF-16, without blank lines and comments.
-pub fn lines(file: &[u8]) -> Vec<(usize, String)> {
+/// The text of a file in UTF-8 or UTF-16, without its byte order mark. Invalid bytes become U+FFFD.
+pub fn text(file: &[u8]) -> String {
     let wide = |unit: fn([u8; 2]) -> u16| {
         String::from_utf16_lossy(&Vec::from_iter(file.as_chunks().0.iter().copied().map(unit)))
     };
@@ -10,7 +10,12 @@ pub fn lines(file: &[u8]) -> Vec<(usize, String)> {
         [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
         _ => String::from_utf8_lossy(file).into_owned(),
     };
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    text.trim_start_matches('\u{feff}').to_owned()
+}
+
+/// The numbered lines of a file in UTF-8 or UTF-16, without blank lines and comments.
+pub fn lines(file: &[u8]) -> Vec<(usize, String)> {
+    let text = text(file).replace("\r\n", "\n");
     let all = (1..).zip(text.split(['\n', '\r']).map(|line| line.trim().to_owned()));
     all.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).collect()
 }

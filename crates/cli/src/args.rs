@@ -12,6 +12,7 @@ pub(crate) mod backups;
 pub(crate) mod dns;
 pub(crate) mod https;
 mod identity;
+pub(crate) mod maintenance;
 pub(crate) mod network;
 mod nodes;
 pub(crate) mod notify;
@@ -167,6 +168,9 @@ pub(crate) enum Command {
     /// Add, list and remove routes to services.
     #[command(subcommand, arg_required_else_help = true)]
     Route(routes::Route),
+    /// Show a maintenance page on a project's routes.
+    #[command(subcommand, arg_required_else_help = true)]
+    Maintenance(maintenance::Maintenance),
     /// Manage automatic HTTPS certificates for routes.
     #[command(subcommand, arg_required_else_help = true)]
     Https(https::Https),
@@ -264,6 +268,7 @@ impl Command {
             Self::Service(_) | Self::Secret(_) | Self::Move(_) | Self::Snapshot(_) => true,
             Self::Volume(volume) => !matches!(volume, Volume::One(snapshots::Volume::Create(_))),
             Self::Route(_) | Self::Https(https::Https::Enable(_)) => true,
+            Self::Maintenance(command) => !matches!(command, maintenance::Maintenance::Ls),
             Self::Backup(backup) => !matches!(
                 backup,
                 backups::Backup::Enable(_)

@@ -30,6 +30,7 @@ pub(crate) mod https;
 pub(crate) mod identity;
 mod isolation;
 mod join;
+pub(crate) mod maintenance;
 pub(crate) mod manuals;
 pub(crate) mod network;
 mod node_add;

@@ -91,8 +91,12 @@ pub(crate) fn main(arguments: &[OsString]) -> Option<ExitCode> {
 }
 
 fn parse(words: Vec<OsString>) -> Result<Cli, Ended> {
-    let words = if words.is_empty() { vec!["--help".into()] } else { words };
-    Cli::try_parse_from(words).map_err(|error| {
+    let mut words = if words.is_empty() { vec!["--help".into()] } else { words };
+    let mut parsed = Cli::try_parse_from(&words);
+    while parsed.as_ref().is_err_and(|error| spell_out_flag(&mut words, error)) {
+        parsed = Cli::try_parse_from(&words);
+    }
+    parsed.map_err(|error| {
         let word = error.get(ContextKind::InvalidArg).or(error.get(ContextKind::InvalidSubcommand));
         match (error.kind(), word) {
             (ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand, Some(word)) => {
@@ -111,6 +115,22 @@ fn parse(words: Vec<OsString>) -> Result<Cli, Ended> {
     })
 }
 
+/// Compose takes `--flag=true` and `--flag=false`. Rewrites the word that the parser has refused, if it is one of those.
+fn spell_out_flag(words: &mut Vec<OsString>, error: &clap::Error) -> bool {
+    let named = error.get(ContextKind::InvalidArg).zip(error.get(ContextKind::InvalidValue));
+    let Some((flag, value)) = named.filter(|_| error.kind() == ErrorKind::TooManyValues) else {
+        return false;
+    };
+    let written = format!("{flag}={value}");
+    let Some(index) = words.iter().position(|word| *word == *written) else { return false };
+    match value.to_string().to_lowercase().as_str() {
+        "1" | "t" | "true" => words[index] = flag.to_string().into(),
+        "0" | "f" | "false" => drop(words.remove(index)),
+        _ => return false,
+    }
+    true
+}
+
 /// The parser, for snapshots of its help.
 #[cfg(test)]
 pub(crate) fn command() -> clap::Command {
@@ -127,6 +147,12 @@ async fn begin(global: Global, socket_flag: bool, cli: Cli) -> Result<(), Ended>
     let mut options =
         deploy::options(cli.project_name.as_deref().or(global.project_name.as_deref()))?;
     let _input = select_files(&cli, &mut options)?;
+    if cli.compatibility {
+        options.environment.insert("COMPOSE_COMPATIBILITY".to_owned(), "true".to_owned());
+    }
+    if cli.progress.as_deref() == Some("json") {
+        output::write_notes_as_json();
+    }
     let is_quiet = global.quiet || cli.progress.as_deref() == Some("quiet");
     let context = Context::new(global, socket_flag);
     let mut project = None;

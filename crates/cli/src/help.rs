@@ -9,6 +9,7 @@ pub(crate) mod backups;
 pub(crate) mod conflicts;
 pub(crate) mod deploy;
 pub(crate) mod dns;
+pub(crate) mod maintenance;
 mod nodes;
 pub(crate) mod notify;
 mod placement;

@@ -205,6 +205,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Address(command) => commands::addresses::run(context, command).await,
         Command::Notify(command) => commands::notify::run(context, command).await,
         Command::Https(command) => commands::https::run(context, command).await,
+        Command::Maintenance(command) => commands::maintenance::run(context, command).await,
         Command::Dns(command) => commands::dns::run(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
         Command::ApiToken(command) => commands::api_tokens::run(context, command).await,

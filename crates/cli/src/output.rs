@@ -1,6 +1,7 @@
 //! Where results go. A reader that went away ends the command quietly.
 
 use std::io::{self, IsTerminal as _, Write};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use flocker_api::{ApiError, Envelope, Schema};
 use serde::Serialize;
@@ -42,8 +43,18 @@ pub(crate) fn document<T: Serialize + Schema>(body: T) -> Result<(), Ended> {
     result(&text)
 }
 
+static NOTES_ARE_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Makes each later note a line of JSON, as `--progress json` of Compose does.
+pub(crate) fn write_notes_as_json() {
+    NOTES_ARE_JSON.store(true, Relaxed);
+}
+
 /// Writes a line of progress or of an error. Nobody who reads it is no reason to stop.
 pub(crate) fn note(text: &str) {
+    let json =
+        NOTES_ARE_JSON.load(Relaxed).then(|| serde_json::json!({ "text": text }).to_string());
+    let text = json.as_deref().unwrap_or(text);
     crate::progress::above(|| drop(writeln!(io::stderr().lock(), "{text}")));
 }
 

@@ -29,6 +29,7 @@ pub mod https;
 pub mod isolation;
 mod local_data;
 mod log_directory;
+pub mod maintenance;
 mod members;
 mod names;
 mod network;

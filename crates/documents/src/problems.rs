@@ -28,9 +28,15 @@ pub struct StatusReport {
     /// For each service whose routes lead to the primary of a database cluster, the present primary.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<Name, Name>,
-    /// The rules of the routes that have any, by route.
+    /// The rules in force, by URL. A restriction that is inherited or has outlived its route has no entry in `routes`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub route_rules: BTreeMap<String, flocker_manifest::route::rules::Rule>,
+    /// The restricted URLs that no service is behind, each with the project that restricted it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub closed_paths: BTreeMap<String, Option<Name>>,
+    /// The projects whose routes show a maintenance page.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub maintenance: Vec<Name>,
     /// The volumes with a `log-directory` whose masters have answered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_directories: Vec<LogDirectory>,
@@ -58,6 +64,8 @@ impl StatusReport {
             member_volumes: Some(Vec::new()),
             primaries: BTreeMap::new(),
             route_rules: BTreeMap::new(),
+            closed_paths: BTreeMap::new(),
+            maintenance: Vec::new(),
             log_directories: Vec::new(),
             addresses: Vec::new(),
         }
@@ -288,6 +296,8 @@ pub enum ProblemKind {
     VolumeShadowed,
     /// A name's DNS records do not follow the nodes' health.
     DnsUpdate,
+    /// A node's watchdog resets it only after its leases have expired.
+    WatchdogSlow,
     /// Reported by another release.
     #[serde(other)]
     Unknown,

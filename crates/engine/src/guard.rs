@@ -47,6 +47,14 @@ const SOCKET: &str = "guard.sock";
 const LOCK: &str = "guard.lock";
 const LOG: &str = "guard.log";
 
+/// The time after which the watchdog of the guard in this directory resets the machine, if its device has told that.
+#[doc(hidden)]
+#[must_use]
+pub fn watchdog_timeout(runtime_dir: &std::path::Path) -> Option<Duration> {
+    let seconds = std::fs::read_to_string(runtime_dir.join(watchdog::TIMEOUT_FILE)).ok()?;
+    Some(Duration::from_secs(seconds.parse().ok()?))
+}
+
 /// How the guard process is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardOptions {

@@ -185,6 +185,15 @@ mappings! {
                 [none]"),
             ("share-with", "projects that may add paths to this host, or hosts under this \
                 wildcard [none]"),
+            ("forward-auth", "service that is asked about each request, or a mapping [none]"),
+        ],
+    }]);
+    FORWARD_AUTH = Known::only(&[Group {
+        title: "forward-auth of a route",
+        keys: &[
+            ("service", "service of this project, or the cluster's name for another's [required]"),
+            ("path", "path that is requested at its main port [/]"),
+            ("headers", "headers of its approval that the route's service gets [none]"),
         ],
     }]);
     PRIMARY = Known::only(&[Group {

@@ -420,10 +420,11 @@ impl RouteKey {
 impl std::fmt::Display for RouteKey {
     /// As in a deployment file.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The two slashes of a route that inherits its service's restrictions are not part of its name.
         match self {
-            Self::HttpHost(host) => write!(f, "http://{host}"),
+            Self::HttpHost(host) => write!(f, "http://{}", host.trim_end_matches("//")),
             Self::TcpPort(port) => write!(f, "tcp://:{port}"),
-            Self::TlsName(name) => write!(f, "https://{name}"),
+            Self::TlsName(name) => write!(f, "https://{}", name.trim_end_matches("//")),
             Self::Said { protocol, port, name } => f.write_str(&protocol.url(name, *port)),
         }
     }

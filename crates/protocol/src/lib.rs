@@ -26,6 +26,7 @@ pub mod backup;
 pub mod compose;
 pub mod config;
 pub mod control;
+pub mod definition_size;
 pub mod exchange;
 mod image;
 pub mod lifecycle;

@@ -3,6 +3,7 @@
 
 pub(crate) mod client_hello;
 pub(crate) mod encryption;
+pub(crate) mod forwarding;
 pub(crate) mod ftp;
 pub(crate) mod http_headers;
 pub(crate) mod imap;

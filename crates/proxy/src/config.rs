@@ -100,6 +100,17 @@ pub struct TrustedNet {
     prefix: u8,
 }
 
+#[cfg(target_os = "linux")]
+impl ForwardedPolicy {
+    /// The proxies whose forwarding headers are believed.
+    pub(crate) fn trusted(&self) -> &[TrustedNet] {
+        match self {
+            Self::AppendFrom(networks) => networks,
+            Self::Replace => &[],
+        }
+    }
+}
+
 /// Why a configuration can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {

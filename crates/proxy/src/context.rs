@@ -23,7 +23,7 @@ use crate::io::connection_limits::ConnectionLimits;
 use crate::io::fd_budget::FdBudget;
 use crate::io::workers::Workers;
 use crate::routing::certificate::{self, Certificate};
-use crate::routing::http_route::HttpRoute;
+use crate::routing::http_route::{HttpRoute, Page};
 use crate::routing::path_table::PathError;
 use crate::routing::table::{
     AcmeHost, Callers, DefaultRoute, Place, Publisher, RouteTable, by_host, host_key,
@@ -135,6 +135,7 @@ pub(crate) struct Shared {
     pub(crate) default_routes: ArcSwap<Vec<DefaultRoute>>,
     pub(crate) publishers: ArcSwap<HashMap<ServiceId, Publisher>>,
     pub(crate) acme_hosts: ArcSwap<HashMap<String, AcmeHost>>,
+    pub(crate) outage_pages: ArcSwap<HashMap<ServiceId, Page>>,
     pub(crate) distant: ArcSwap<HashSet<StoreId>>,
     table: ArcSwap<Table>,
     /// Changes to the table and to gates happen one at a time.
@@ -209,6 +210,7 @@ impl Shared {
             held_ports: Arc::default(),
             answered: Notify::new(),
             acme_hosts: ArcSwap::default(),
+            outage_pages: ArcSwap::default(),
             distant: ArcSwap::default(),
             table: ArcSwap::from_pointee(Table::default()),
             changing: Mutex::new(HashMap::new()),

@@ -8,6 +8,7 @@ pub(crate) mod error_response;
 pub(crate) mod event_stream;
 pub(crate) mod exchange;
 pub(crate) mod fast_path;
+mod forward_auth;
 pub(crate) mod grpc_stream;
 pub(crate) mod h2;
 pub(crate) mod response_body;

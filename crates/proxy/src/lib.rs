@@ -72,7 +72,7 @@ cfg_if::cfg_if! {
         pub use proxy::{Discontinuity, Proxy};
         pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};
         pub use routing::htpasswd::{Htpasswd, HtpasswdError};
-        pub use routing::http_route::{HttpRoute, Redirect};
+        pub use routing::http_route::{ForwardAuth, HttpRoute, Maintenance, Page, Redirect};
         pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, Publisher, RouteTable};
         pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
         pub use service::answered::Answered;

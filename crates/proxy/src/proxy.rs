@@ -145,6 +145,11 @@ impl Proxy {
         self.shared.context.connector.0.get_or_init(|| network);
     }
 
+    /// Replaces the pages that the HTTP clients of these services get while they are stopped or unavailable.
+    pub fn set_outage_pages(&self, pages: HashMap<ServiceId, crate::Page>) {
+        self.shared.outage_pages.store(Arc::new(pages));
+    }
+
     /// Replaces the hosts whose certificates come by ACME.
     pub fn set_acme_hosts(&self, hosts: Vec<(String, AcmeHost)>) {
         let keyed = |(name, host): (String, _)| Some((pattern_key(&name)?, host));

@@ -85,6 +85,15 @@ pub struct Unfinished {
     pub connections: usize,
 }
 
+/// What a service's mail server has offered last.
+#[derive(Debug, Default)]
+pub(crate) struct SmtpOffer {
+    /// When it last answered, or failed to.
+    pub(crate) asked: Option<flocker_base::BootTime>,
+    /// The extensions that it lacks.
+    pub(crate) lacking: Vec<&'static str>,
+}
+
 /// One service.
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -93,6 +102,7 @@ pub(crate) struct Service {
     label: ArcSwap<String>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) mysql: mysql_greeting::GreetingCache,
+    pub(crate) smtp: Mutex<SmtpOffer>,
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) activities: activity::Activities,
     pub(crate) answered: answered::Sampler,
@@ -170,6 +180,7 @@ impl Service {
             label: ArcSwap::from_pointee(text),
             gate,
             mysql: mysql_greeting::GreetingCache::default(),
+            smtp: Mutex::default(),
             sessions: Arc::default(),
             activities: activity::Activities::default(),
             answered: answered::Sampler::default(),

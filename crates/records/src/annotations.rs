@@ -8,6 +8,7 @@ use flocker_plan::deploy::project::history::History;
 pub use flocker_plan::model::Unreadable;
 use flocker_protocol::backup::Policy;
 use flocker_replicate::Guid;
+use flocker_routes_core::sites::StoredRule;
 
 mod family;
 
@@ -81,6 +82,8 @@ annotations! {
     /// When an image with a periodic pull policy was last pulled and for which node, by a hash of its name.
     PULLED: "pulled/" String => (flocker_base::WallTime, StoreId), JSON, "the next deployment pulls the image";
     REWIND: "rewind/" VolumeId => Rewind, JSON, "the services that depend on the volume are not restarted";
+    /// The rule of a URL, which outlives its route.
+    ROUTE_RULE: "route-rule/" String => StoredRule, JSON, "its path is restricted only while it has its route";
     SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,
         "the job does not run until it is removed and deployed again";
     /// A sealed value, by the number of the last revision that had it.

@@ -7,6 +7,7 @@
 //! | `lifecycle`, `updates`, `instance` | whether a service is to run, how far its update has come, and the life of one instance |
 //! | `spec_hash` | what a service is wanted as |
 //! | `ensembles`, `groups`, `generations`, `primaries`, `mirrors` | services that replicate one another or share a volume |
+//! | `route_changes` | which rules to store with a change of routes, and what to tell the user |
 //! | `view`, `directory`, `isolation` | sites, networks, and which service reaches which |
 
 #![allow(missing_docs, reason = "this crate is internal")]
@@ -31,6 +32,7 @@ pub mod projects;
 pub mod pulls;
 pub mod restores;
 pub mod rewinds;
+pub mod route_changes;
 pub mod saved_secrets;
 pub mod shared_storage;
 pub mod spec_hash;

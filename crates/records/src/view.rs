@@ -5,6 +5,8 @@ use flocker_model::ServiceSpec;
 use flocker_plan::networks::Networks;
 use flocker_routes_core::sites::Sites;
 
+use crate::annotations::ROUTE_RULE;
+
 /// What `derive` returns. If the map has this very definition, that is computed once for each state of the map.
 /// `kind` must be of a type that belongs to the caller.
 pub(crate) fn memoized_for<K, V>(
@@ -35,4 +37,5 @@ pub fn sites_of(view: &MapView) -> Sites<'_> {
         &mut view.services().map(|service| &service.spec),
         &mut view.projects().map(|project| &project.spec),
     )
+    .with_stored(ROUTE_RULE.all(view).collect())
 }

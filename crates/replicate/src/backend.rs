@@ -411,6 +411,23 @@ pub trait Backend: Send + Sync + Debug {
         Ok(self.list(volume)?.last().map(|info| info.head))
     }
 
+    /// Durably replaces a line of at most 8,000 bytes that is kept with the volumes. A caller that changes it now and
+    /// then can tell whether the storage has gone back in time.
+    ///
+    /// # Errors
+    /// What the disk said, or that this backend keeps no such line.
+    fn write_stamp(&self, _stamp: &str) -> Result<()> {
+        Err(BackendError::io("write to", self.name(), std::io::ErrorKind::Unsupported))
+    }
+
+    /// The last stamp on the storage that has this volume. It is empty if none was written.
+    ///
+    /// # Errors
+    /// What the disk said.
+    fn read_stamp(&self, _volume: VolumeId) -> Result<String> {
+        Ok(String::new())
+    }
+
     /// Gives up a live folder that is missing or was replaced, so that the volume can be used at its newest snapshot.
     /// What has taken the folder's place is kept. Does nothing if the folder is in order.
     ///

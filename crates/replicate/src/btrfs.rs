@@ -389,6 +389,14 @@ impl Backend for BtrfsBackend {
         self.volume(volume)?.limit(bytes)
     }
 
+    fn write_stamp(&self, stamp: &str) -> Result<()> {
+        crate::fs::lock::write_stamp(&self.folder, &self.held, stamp)
+    }
+
+    fn read_stamp(&self, _volume: VolumeId) -> Result<String> {
+        crate::fs::lock::read_stamp(&self.folder, &self.held)
+    }
+
     fn probe(&self) -> Result<()> {
         crate::fs::lock::probe(&self.folder, &self.held)
     }

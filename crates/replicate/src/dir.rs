@@ -466,6 +466,14 @@ impl Backend for DirBackend {
         remains::keep(&self.folder, &self.path(volume), volume, keep)
     }
 
+    fn write_stamp(&self, stamp: &str) -> Result<()> {
+        crate::fs::lock::write_stamp(&self.folder, &self.held, stamp)
+    }
+
+    fn read_stamp(&self, _volume: VolumeId) -> Result<String> {
+        crate::fs::lock::read_stamp(&self.folder, &self.held)
+    }
+
     fn probe(&self) -> Result<()> {
         probe(&self.folder, &self.held)
     }

@@ -496,6 +496,16 @@ impl Backend for DualBackend {
         }
     }
 
+    fn write_stamp(&self, stamp: &str) -> Result<()> {
+        // Both get it, because a volume may change its storage at any time.
+        self.pool.write_stamp(stamp)?;
+        self.plain.write_stamp(stamp)
+    }
+
+    fn read_stamp(&self, volume: VolumeId) -> Result<String> {
+        self.current(volume)?.read_stamp(volume)
+    }
+
     fn probe(&self) -> Result<()> {
         self.pool.probe()?;
         self.plain_if_used()?.map_or(Ok(()), Backend::probe)

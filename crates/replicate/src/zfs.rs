@@ -71,6 +71,8 @@ use volume::{Volume, record_path};
 const MARK: &str = "flocker:folder";
 /// What is written to see whether the pool still takes anything: ZFS answers once that is on its disks.
 const PROBE: &str = "flocker:probe=written";
+/// The property that holds [`Backend::write_stamp`]'s line.
+const STAMP: &str = "flocker:stamp";
 
 /// Volumes in one dataset. See the module for what it can and cannot do.
 #[derive(Debug)]
@@ -488,6 +490,17 @@ impl Backend for ZfsBackend {
 
     fn limit(&self, volume: VolumeId, bytes: Option<u64>) -> Result<()> {
         self.volume(volume)?.limit(bytes)
+    }
+
+    fn write_stamp(&self, stamp: &str) -> Result<()> {
+        let property = format!("{STAMP}={stamp}");
+        self.pool.programs.zfs("write to", &["set", &property, &self.pool.dataset]).map(drop)
+    }
+
+    fn read_stamp(&self, _volume: VolumeId) -> Result<String> {
+        let arguments = ["get", "-H", "-o", "value", STAMP, &self.pool.dataset];
+        let value = self.pool.programs.zfs("inspect", &arguments)?;
+        Ok(value.trim().trim_start_matches('-').to_owned())
     }
 
     fn probe(&self) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Routes and their rules, on whole agents.
 
 mod conflicts;
+mod lifetime;
 mod route_rules;
 mod sites;

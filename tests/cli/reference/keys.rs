@@ -101,6 +101,18 @@ const MAPPINGS: &[Mapping] = &[
             (TextOrList, "allow: [203.0.113.0/24]"),
             (TextOrList, "trusted-proxies: [10.0.0.0/24]"),
             (TextOrList, "share-with: [blog]"),
+            (TextOr("forward-auth"), "forward-auth: authelia"),
+        ],
+    },
+    Mapping {
+        name: "forward-auth",
+        title: "forward-auth of a route",
+        file: "services: {app: {image: app, x-flocker: {routes: [{url: 'http://a.test', \
+            forward-auth: {<<: {service: a}, %}}]}}}",
+        keys: &[
+            (Text, "service: authelia"),
+            (Text, "path: /api/authz/forward-auth"),
+            (TextOrList, "headers: [Remote-User]"),
         ],
     },
     Mapping {

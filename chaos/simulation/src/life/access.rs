@@ -14,8 +14,8 @@ pub(super) enum Access {
     Open,
 }
 
-/// The routes in force.
-pub(super) struct Routes(BTreeMap<String, (Access, String)>);
+/// The routes in force with their services, and the paths that are guarded without a route.
+pub(super) struct Routes(BTreeMap<String, (Access, String)>, BTreeMap<String, Access>);
 
 impl Routes {
     pub(super) fn of(report: &StatusReport) -> Self {
@@ -25,7 +25,10 @@ impl Routes {
             let access = if restricts { Access::Restricted } else { Access::Open };
             (route.route.clone(), (access, route.service.to_string()))
         };
-        Self(report.status.routes.iter().map(entry).collect())
+        let restricted = report.route_rules.iter().filter(|(_, rule)| rule.restricts());
+        let restricted = restricted.map(|(url, _)| (url.clone(), Access::Restricted));
+        let closed = report.closed_paths.keys().map(|url| (url.clone(), Access::Closed));
+        Self(report.status.routes.iter().map(entry).collect(), restricted.chain(closed).collect())
     }
 
     /// Those on the wiki's hosts, each with its service.
@@ -40,7 +43,10 @@ impl Routes {
 
     /// The longest path wins.
     fn access(&self, (host, path): Url) -> Access {
-        let own = |path| self.0.get(&format!("http://{host}{path}")).map(|(access, _)| *access);
+        let own = |path| {
+            let url = format!("http://{host}{path}");
+            self.0.get(&url).map(|(access, _)| access).or(self.1.get(&url)).copied()
+        };
         own(path).or(own("")).unwrap_or(Access::Closed)
     }
 }

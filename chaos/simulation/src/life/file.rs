@@ -47,6 +47,7 @@ pub(super) struct Instance {
 pub(super) enum Guard {
     Password,
     Addresses,
+    ForwardAuth,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,7 +225,7 @@ impl File {
         let servers = ["site", "panel"].into_iter().filter(|name| self.services.contains_key(name));
         let service = try_pick(servers).unwrap_or("site");
         let guard =
-            pick([None, Some(Guard::Password), Some(Guard::Password), Some(Guard::Addresses)]);
+            pick([None, Some(Guard::Password), Some(Guard::ForwardAuth), Some(Guard::Addresses)]);
         if self.shares_host && url == (HOSTS[0], "") {
             return;
         }
@@ -326,6 +327,7 @@ impl File {
         let mut rule = json!({"url": format!("http://{host}{path}")});
         match route.guard {
             Some(Guard::Password) => rule["basic-auth"] = json!("staff"),
+            Some(Guard::ForwardAuth) => rule["forward-auth"] = json!("site"),
             Some(Guard::Addresses) => rule["allow"] = json!(["10.0.0.0/8"]),
             None if self.shares_host && (host, path) == (HOSTS[0], "") => {
                 rule["share-with"] = json!([GUEST]);

@@ -11,6 +11,7 @@ use super::catalog;
 const REQUESTS: &str = "
 addresses add: address add; addresses remove: address rm;
 attach: exec; bundles find: deploy; bundles append: deploy; bundles commit: deploy; deploy: Flocker 1 files;
+maintenance list: maintenance ls; maintenance on: maintenance on; maintenance off: maintenance off;
 dns list: dns ls; dns add: dns add; dns remove: dns rm; https/account: https enable;
 exports: volume export; files: snapshot browse; forecasts: move; https status: https status;
 https enable: https enable; https disable: https disable; map conflicts: conflict ls; map settle: conflict settle;

@@ -20,7 +20,8 @@ pub fn lacks(cx: &Context, node: StoreId, capability: Capability) -> bool {
 pub fn require(cx: &Context, capability: Capability) -> Result<(), ApiError> {
     let (what, view, members) = (capability.purpose(), cx.map_view(), cx.members.borrow());
     // Witnesses serve routes too.
-    let with_witnesses = capability == Capability::RouteRules;
+    let with_witnesses =
+        matches!(capability, Capability::RouteRules | Capability::StoredRouteRules);
     let mut full = members.nodes.iter().filter(|(store, _)| {
         view.node(store)
             .is_none_or(|node| !node.spec.removed && (with_witnesses || !node.spec.witness))

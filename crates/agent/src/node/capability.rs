@@ -68,10 +68,12 @@ pub enum Capability {
     HostPaths = 29,
     /// They hold no connections to a port that a new instance opens late.
     HeldPorts = 30,
+    /// They know neither `forward-auth` and maintenance pages, nor restrictions that are inherited or outlive a route.
+    StoredRouteRules = 31,
 }
 
 impl Capability {
-    const LAST: Self = Self::HeldPorts;
+    const LAST: Self = Self::StoredRouteRules;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -101,6 +103,9 @@ impl Capability {
             Self::TrashMoves => "move a volume that is in the trash",
             Self::HostPaths => "inspect a host path",
             Self::HeldPorts => "wait for each port of a service",
+            Self::StoredRouteRules => {
+                "use 'forward-auth', maintenance, or an added route to a restricted service"
+            }
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

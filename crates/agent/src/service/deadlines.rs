@@ -78,6 +78,31 @@ impl LaunchGate for LeaseGate {
     }
 }
 
+/// Says so if the guard's watchdog would reset the machine only after its leases have expired.
+pub fn slow_watchdog(options: &UpOptions, state_dir: &StateDir) -> Option<String> {
+    let device = options.watchdog.as_ref()?;
+    let timeout =
+        flocker_engine::guard::watchdog_timeout(&engine_config(&state_dir.folder).ok()?.guard_dir);
+    watchdog_warning(device, timeout, options.lease)
+}
+
+fn watchdog_warning(
+    device: &std::path::Path,
+    timeout: Option<Duration>,
+    lease: Duration,
+) -> Option<String> {
+    let when = match timeout {
+        Some(timeout) if timeout < lease => return None,
+        Some(timeout) => format!("only after {timeout:?}"),
+        None => "after an unknown time".to_owned(),
+    };
+    Some(format!(
+        "its watchdog {} resets the machine {when}, but its leases last {lease:?}, so a hung service could \
+         outlive a failover: use the kernel's softdog, or a longer --lease",
+        device.display()
+    ))
+}
+
 /// Starts the guard, or finds the one that is there, and opens the engine under it.
 pub async fn engine_and_guard(
     options: &UpOptions,
@@ -189,3 +214,23 @@ fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
 
 /// Opens an engine that asks the gate before each start.
 pub type OpenEngine = Box<dyn Fn(Arc<dyn LaunchGate>) -> Arc<dyn Engine> + Send + Sync>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watchdog_that_outlasts_the_lease_is_reported() {
+        let warning = |seconds: Option<u64>| {
+            watchdog_warning(
+                "/dev/watchdog".as_ref(),
+                seconds.map(Duration::from_secs),
+                Duration::from_secs(4),
+            )
+        };
+        assert_eq!(
+            [Some(3), Some(30), None].map(|own| warning(own).is_some()),
+            [false, true, true]
+        );
+    }
+}

@@ -34,6 +34,8 @@ pub struct NodeHealth {
     pub clock_offset: Mutex<Option<String>>,
     /// Why the pool does not own the space that it offers.
     pub unreserved: Mutex<Option<String>>,
+    /// Why its watchdog does not fence it in time.
+    pub watchdog: Mutex<Option<String>>,
     pub abstentions: Abstentions,
     pub peers: PeerHealth,
     pub space: Measurements,
@@ -71,6 +73,7 @@ impl NodeHealth {
             (Kind::PoolUnreserved, &self.unreserved),
             (Kind::PoolDegraded, &self.trouble),
             (Kind::ClockOffset, &self.clock_offset),
+            (Kind::WatchdogSlow, &self.watchdog),
         ];
         all.into_iter().filter_map(|(kind, fault)| Some((kind, locked(fault).clone()?)))
     }

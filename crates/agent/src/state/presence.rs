@@ -1,7 +1,7 @@
 //! What this node must have of the volumes that are writable here, and which of them it has lost.
 //!
 //! The newest snapshots are recorded outside the pool, so that a pool that comes back older is noticed even where no
-//! other node knows better. The record may lag, but is never ahead of the storage.
+//! other node knows better. So are the counters (`volume::stamps`) of volumes with few snapshots. The record may lag, but is never ahead of the storage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,13 +10,22 @@ use std::sync::Mutex;
 use anyhow::{Context as _, Result};
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, Head, VolumeId, durable};
+use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
 /// The record of half a million volumes.
 const MAX_RECORD: usize = 32 * 1024 * 1024;
 
-/// Each volume's newest snapshot, with the epoch of the promotion for which that holds.
-type Heads = BTreeMap<VolumeId, (Epoch, Head)>;
+type Heads = BTreeMap<VolumeId, Expected>;
+
+/// What a copy has had since its promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Expected {
+    promoted: Epoch,
+    head: Option<Head>,
+    /// Its counter in the storage's stamp, or 0.
+    counter: u64,
+}
 
 /// What is wrong with a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,10 +77,26 @@ impl Presence {
         head: Option<Head>,
     ) -> Option<Head> {
         let mut heads = locked(&self.heads);
-        let known = heads.get(&volume).filter(|(epoch, _)| *epoch == promoted);
-        let newest = known.map(|(_, head)| *head).max(head)?;
-        heads.insert(volume, (promoted, newest));
-        Some(newest)
+        let known = heads.get(&volume).filter(|own| own.promoted == promoted).copied();
+        let known = known.unwrap_or(Expected { promoted, head: None, counter: 0 });
+        let head = known.head.max(head);
+        heads.insert(volume, Expected { head, ..known });
+        head
+    }
+
+    /// The counter that the storage has had for a copy since its promotion in this epoch, or 0.
+    pub(crate) fn counter(&self, volume: VolumeId, promoted: Epoch) -> u64 {
+        let heads = locked(&self.heads);
+        heads.get(&volume).filter(|own| own.promoted == promoted).map_or(0, |own| own.counter)
+    }
+
+    /// Notes a counter that has reached the disk.
+    pub(crate) fn raise_counter(&self, volume: VolumeId, promoted: Epoch, counter: u64) {
+        if let Some(own) =
+            locked(&self.heads).get_mut(&volume).filter(|own| own.promoted == promoted)
+        {
+            own.counter = counter;
+        }
     }
 
     /// Writes the snapshots of the volumes that are still writable, if they have changed. Blocks.

@@ -1,7 +1,7 @@
 //! Checks that this node still has the copies that it is known to have: when the agent starts, before a promotion,
 //! before each start of a service, and periodically.
 //!
-//! A master with a loss [steps aside](super::lost_copy). A replica with a loss is sent a new copy.
+//! A master with a loss steps aside (`lost_copy`). A replica with a loss is sent a new copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use flocker_replicate::{BackendError, Keep};
 use flocker_tasks::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use super::emptying;
+use super::{emptying, stamps};
 use crate::context::error::StepError;
 use crate::context::rpc_client::call_peer;
 use crate::context::{Context, edits};
@@ -76,7 +76,14 @@ async fn check_writable(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<
     let was_settled = is_settled();
     let had = presence.raise(volume, epoch, known_head(cx, volume));
     let must_exist = cx.placement(volume).is_some() && !emptying::needs_no_data(cx, volume);
-    let loss = judge(had, must_exist, inspect(cx, volume).await?)?;
+    let mut loss = judge(had, must_exist, inspect(cx, volume).await?)?;
+    let expected = presence.counter(volume, epoch);
+    if loss.is_none() && expected > 0 {
+        let backend = Arc::clone(&cx.backend);
+        let found = spawn_blocking(move || stamps::read(&*backend, volume)).await??;
+        let reason = "its storage has gone back to an earlier state".to_owned();
+        loss = (found < expected).then_some(Loss { reason });
+    }
     if !was_settled || !is_settled() {
         // It was promoted or demoted meanwhile.
         return Ok(presence.loss(volume).is_none());
@@ -210,8 +217,14 @@ pub async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<
             publish(&cx).await;
             let shared = Arc::clone(&cx);
             let is_writable = |cx: &Context, volume| cx.volumes.promoted.epoch(volume).is_some();
-            let saved =
-                spawn_blocking(move || shared.volumes.presence.save(|it| is_writable(&shared, it)));
+            let saved = spawn_blocking(move || {
+                if !shared.health.is_disk_dead()
+                    && let Err(error) = stamps::advance(&shared)
+                {
+                    tracing::debug!(%error, "cannot stamp the storage");
+                }
+                shared.volumes.presence.save(|it| is_writable(&shared, it))
+            });
             if let Err(error) = saved.await? {
                 tracing::debug!(%error, "cannot record the newest snapshots");
             }

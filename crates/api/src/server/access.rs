@@ -50,6 +50,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/https"),
     ("POST", "/v1/https/account"),
     ("POST", "/v1/dns"),
+    ("POST", "/v1/maintenance"),
     ("POST", "/v1/addresses"),
     ("POST", "/v1/notifications"),
     ("POST", "/v1/network"),

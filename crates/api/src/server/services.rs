@@ -15,6 +15,7 @@ use crate::attach::{AttachRequest, PROTOCOL};
 use crate::dns::DnsRequest;
 use crate::error::{ApiError, ErrorCode};
 use crate::https::{HttpsAccount, HttpsRequest};
+use crate::maintenance::MaintenanceRequest;
 use crate::requests::{DeployRequest, MoveRequest};
 use crate::revisions::RollbackRequest;
 use crate::routes::RouteRequest;
@@ -33,6 +34,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/https", post(https))
         .route("/v1/https/account", post(https_account))
         .route("/v1/dns", post(dns))
+        .route("/v1/maintenance", post(maintenance))
         .route("/v1/network", get(network).post(set_range))
         .route("/v1/replacements", post(replace))
         .route("/v1/routes", post(route))
@@ -64,6 +66,15 @@ async fn dns(State(server): Shared, request: Request) -> Response {
     };
     let operations = Arc::clone(&server.operations);
     answer(server.to_the_end(async move { operations.dns(body).await }).await)
+}
+
+async fn maintenance(State(server): Shared, request: Request) -> Response {
+    let body: MaintenanceRequest = match server.body(request).await {
+        Ok(body) => body,
+        Err(error) => return answer::<Envelopeless>(Err(error)),
+    };
+    let operations = Arc::clone(&server.operations);
+    answer(server.to_the_end(async move { operations.maintenance(body).await }).await)
 }
 
 async fn network(State(server): Shared) -> Response {

@@ -37,6 +37,7 @@ pub(crate) fn add_later_routes(earlier: &mut Definitions, later: &Definitions) {
             password_files.extend(Rules::secrets(newer.options()));
         }
     }
+    earlier.route_rules.clone_from(&later.route_rules);
     for route in &later.routes {
         if earlier.service_specs().any(|service| service.id == route.service)
             && earlier.routes.iter().all(|known| known.key != route.key)
@@ -181,6 +182,7 @@ impl Selected {
         let mut saved = all.clone();
         saved.receivers.clear();
         saved.network_range = None;
+        saved.route_rules.retain(|_, stored| stored.project.as_ref() == Some(name));
         saved.projects.retain(|project| project.spec.name == *name);
         saved.services.retain(|service| is_own(&service.spec));
         saved.routes.retain(|route| services().any(|service| service.id == route.service));
@@ -226,9 +228,11 @@ impl Selected {
             return Err(ApiError::new(ErrorCode::Usage, text)
                 .hint("restore single volumes with --as instead"));
         }
+        saved.route_rules.clear();
         let prefix = Prefix(project);
         saved.projects.iter_mut().try_for_each(|project| prefix.project(project))?;
-        saved.services.iter_mut().try_for_each(|service| prefix.service(service))?;
+        let own = BTreeSet::from_iter(saved.service_specs().map(|service| service.name.clone()));
+        saved.services.iter_mut().try_for_each(|service| prefix.service(service, &own))?;
         prefix.add(saved.volumes.iter_mut().map(|volume| &mut volume.name))?;
         prefix.add(saved.routes.iter_mut().flat_map(|route| &mut route.certificate))?;
         let mut secrets = Vec::from_iter(std::mem::take(&mut saved.secrets));
@@ -279,11 +283,17 @@ impl Prefix<'_> {
         Ok(())
     }
 
-    fn service(&self, SavedService { spec, rules, .. }: &mut SavedService) -> Result<(), ApiError> {
+    /// `own` are the former names of the project's services.
+    fn service(
+        &self,
+        SavedService { spec, rules, .. }: &mut SavedService,
+        own: &BTreeSet<Name>,
+    ) -> Result<(), ApiError> {
         self.add(spec.member.iter_mut().map(|member| &mut member.set).chain([&mut spec.name]))?;
         self.add(spec.secrets.iter_mut().map(|used| &mut used.secret))?;
         let mut routes = Rules::of(spec.options());
         self.add(routes.secrets_mut())?;
+        self.add(routes.services_mut().filter(|name| own.contains(*name)))?;
         routes.store(&mut spec.engine);
         self.add(rules.near.iter_mut().chain(&mut rules.apart).chain(&mut rules.region_of))?;
         let Some(options) = spec.engine.options_mut() else { return Ok(()) };

@@ -1,13 +1,15 @@
 //! `flocker route`.
 
+use std::collections::BTreeMap;
+
 use flocker_api::{
     ApiError, ChangeKind, ErrorCode, RouteChanged, RouteList, RouteRequest, RouteStatus, Schema,
-    ServiceReply, ServiceRequest,
+    ServiceReply, ServiceRequest, StatusReport,
 };
 use flocker_base::Name;
 use flocker_gossip::model::Endpoints;
 use flocker_manifest::Deployment;
-use flocker_manifest::route::rules::{Rule, is_extended, url};
+use flocker_manifest::route::rules::{Address, Rule, is_extended, url};
 use serde::Serialize;
 
 use super::scope::Use;
@@ -34,6 +36,12 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
         }
     };
     let client = context.client(CHANGING);
+    let before = match &request {
+        RouteRequest::Remove { .. } if !context.json() && !context.quiet() => {
+            unless_interrupted(context.client(READING).status_report(), NOTHING_CHANGED).await.ok()
+        }
+        _ => None,
+    };
     let done = unless_interrupted(client.route(&request), MAY_GO_ON).await?;
     if context.json() {
         return output::document(done);
@@ -45,6 +53,13 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
     if let RouteRequest::Add { service, told: None, .. } = &request {
         note_hidden_client(context, &route, service).await;
     }
+    if change != ChangeKind::Unchanged
+        && let Ok(after) = context.client(READING).status_report().await
+    {
+        for note in access_notes(&route, before.as_ref(), &after) {
+            output::note(&format!("note: {}", values::clean(&note)));
+        }
+    }
     let route = values::clean(&route);
     let to = service.map_or_else(|| "a removed service".to_owned(), |it| it.to_string());
     output::result(&match change {
@@ -52,6 +67,37 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
         ChangeKind::Unchanged => format!("{route} is already routed to {to}\n"),
         ChangeKind::Removed => format!("{route} removed; it was routed to {to}\n"),
     })
+}
+
+/// Who can reach an added route, or what the removal of one has opened. Only a removal has a status from `before`.
+fn access_notes(route: &str, before: Option<&StatusReport>, after: &StatusReport) -> Vec<String> {
+    let Some(address) = Address::of_url(route) else { return Vec::new() };
+    let Some(before) = before else {
+        let is_below = |url: &str| Address::of_url(url).is_some_and(|own| address.covers(&own));
+        let rules =
+            after.route_rules.iter().filter(|(url, rule)| is_below(url) && rule.restricts());
+        let closed = after.closed_paths.keys().filter(|url| is_below(url));
+        let closed =
+            closed.map(|url| format!("{url} stays closed; to open it: flocker route rm {url}"));
+        return rules
+            .map(|(url, rule)| format!("{url} is restricted: {rule}"))
+            .chain(closed)
+            .collect();
+    };
+    let was_restricted = before.closed_paths.contains_key(route)
+        || before.route_rules.get(route).is_some_and(Rule::restricts);
+    let routes =
+        after.status.routes.iter().filter_map(|own| Some((Address::of_url(&own.route)?, own)));
+    let covering = routes.filter(|(own, _)| own.covers(&address));
+    let next = covering.max_by_key(|(own, _)| (own.host == address.host, own.path.len()));
+    let open = next.filter(|(_, own)| after.route_rules.get(&own.route).is_none_or(Rule::is_open));
+    let note = |(_, own): (_, &RouteStatus)| {
+        format!(
+            "{route} is no longer restricted: every client reaches service {} there",
+            own.service
+        )
+    };
+    Vec::from_iter(open.filter(|_| was_restricted).map(note))
 }
 
 /// Refuses to send rules to an agent that would store them and go on serving the unrestricted routes.
@@ -144,6 +190,11 @@ async fn check_owner(context: &Context, route: &str) -> Result<(), Ended> {
 #[derive(Serialize)]
 struct Routes {
     routes: Vec<ListedRoute>,
+    /// The restrictions that are inherited, or have outlived their routes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    restricted_paths: BTreeMap<String, Rule>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    closed_paths: Vec<String>,
 }
 
 impl Schema for Routes {
@@ -165,18 +216,42 @@ async fn list(context: &Context) -> Result<(), Ended> {
     let client = context.client(READING);
     let mut report = unless_interrupted(client.status_report(), NOTHING_CHANGED).await?;
     let status = &mut report.status;
+    let mut restricted_paths = report.route_rules.clone();
+    restricted_paths.retain(|url, _| status.routes.iter().all(|own| own.route != *url));
     context.retain_own(&mut status.routes, Kind::Service, |route| route.service.as_str()).await?;
+    if context.global.project_name.is_some() {
+        let project = context.project().await?.0;
+        report.closed_paths.retain(|_, owner| owner.as_ref() == Some(&project));
+        report.maintenance.retain(|own| *own == project);
+        let routes =
+            Vec::from_iter(status.routes.iter().filter_map(|own| Address::of_url(&own.route)));
+        restricted_paths.retain(|url, _| {
+            Address::of_url(url).is_some_and(|path| routes.iter().any(|own| own.covers(&path)))
+        });
+    }
     if context.json() {
         let listed = |route: &RouteStatus| ListedRoute {
             route: route.clone(),
             primary: report.primaries.get(&route.service).cloned(),
             rules: report.route_rules.get(&route.route).cloned(),
         };
-        output::document(Routes { routes: status.routes.iter().map(listed).collect() })
+        let routes = status.routes.iter().map(listed).collect();
+        let closed_paths = report.closed_paths.into_keys().collect();
+        output::document(Routes { routes, restricted_paths, closed_paths })
     } else if context.quiet() {
         let line = |it: &RouteStatus| format!("{}\n", values::clean(&it.route));
         output::result(&status.routes.iter().map(line).collect::<String>())
     } else {
-        output::result(&crate::render::routes_of(&report, &context.style()))
+        let restricted =
+            restricted_paths.iter().map(|(url, rule)| format!("{url} is restricted: {rule}"));
+        let closed = report.closed_paths.keys();
+        let closed =
+            closed.map(|url| format!("{url} is closed: it is restricted, and has no service"));
+        let paused =
+            report.maintenance.iter().map(|name| format!("project {name} is in maintenance"));
+        let lines = restricted.chain(closed).chain(paused).map(|line| values::clean(&line) + "\n");
+        output::result(
+            &(crate::render::routes_of(&report, &context.style()) + &String::from_iter(lines)),
+        )
     }
 }

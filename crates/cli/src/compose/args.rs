@@ -32,8 +32,11 @@ pub(super) struct Cli {
     #[arg(long)]
     pub(super) profile: Vec<String>,
     /// How progress is reported.
-    #[arg(long, global = true, env = "COMPOSE_PROGRESS", value_parser = ["auto", "tty", "plain", "quiet"])]
+    #[arg(long, global = true, env = "COMPOSE_PROGRESS", value_parser = progress_modes())]
     pub(super) progress: Option<String>,
+    /// Name built images as Compose 1 did, with an underscore.
+    #[arg(long)]
+    pub(super) compatibility: bool,
     /// Has no effect: the output has no colours.
     #[arg(long, value_parser = ["never", "always", "auto"])]
     ansi: Option<String>,
@@ -44,6 +47,13 @@ pub(super) struct Cli {
     parallel: Option<i32>,
     #[command(subcommand)]
     pub(super) command: Command,
+}
+
+/// An empty variable counts as none.
+fn progress_modes() -> clap::builder::PossibleValuesParser {
+    let modes = ["auto", "tty", "plain", "json", "quiet"].map(clap::builder::PossibleValue::new);
+    let empty = clap::builder::PossibleValue::new("").hide(true);
+    clap::builder::PossibleValuesParser::new(modes.into_iter().chain([empty]))
 }
 
 #[derive(Subcommand)]

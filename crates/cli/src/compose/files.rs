@@ -45,7 +45,9 @@ impl Files {
     }
 
     pub(super) fn image(&self, service: &str) -> String {
-        let built = || format!("{}-{}", text(&self.0.document["name"]), service.to_lowercase());
+        let separator = if is_on(&self.0.variables, "COMPOSE_COMPATIBILITY") { '_' } else { '-' };
+        let built =
+            || format!("{}{separator}{}", text(&self.0.document["name"]), service.to_lowercase());
         self.service(service)["image"].as_str().map_or_else(built, str::to_owned)
     }
 }

@@ -20,6 +20,8 @@ fn the_lines_of_manuals_parse_and_other_flags_are_refused_by_name() {
         "rm -fsv web",
         "exec -T db psql -U me --help",
         "build --progress plain --force-rm --parallel",
+        "--compatibility --progress json pull --quiet=true",
+        "--progress= up --detach=true --build=false",
         "--version",
     ] {
         assert!(parsed(line).is_ok(), "{line}");

@@ -34,6 +34,9 @@ pub fn status_with(report: &StatusReport, section: &str, style: &Style) -> Strin
     if !status.routes.is_empty() {
         let _ = writeln!(text, "\n{}", style.heading("Routes"));
         text.push_str(&lines(&route_table(report, style), "  "));
+        for project in &report.maintenance {
+            let _ = writeln!(text, "  project {project} is in maintenance");
+        }
     }
     text.push_str(&super::addresses::section(&report.addresses, style));
     trash(&mut text, status, style);

@@ -33,6 +33,8 @@ impl From<Status> for StatusReport {
             member_volumes,
             operation_records: Vec::new(),
             route_rules: BTreeMap::new(),
+            closed_paths: BTreeMap::new(),
+            maintenance: Vec::new(),
             primaries: BTreeMap::new(),
             log_directories: Vec::new(),
             addresses: Vec::new(),

@@ -21,7 +21,7 @@ use super::peer::{Peer, PeerError};
 use super::signals::{Hands, Sight};
 use super::store::{self, Found};
 use super::table::{Action, Event, Table};
-use super::watchdog::{FEED_EVERY, Watchdog};
+use super::watchdog::{FEED_EVERY, TIMEOUT_FILE, Watchdog};
 use super::wire::{Protected, Reply, Request};
 use super::writer::Notes;
 use super::{GuardOptions, LOCK, SOCKET};
@@ -320,6 +320,13 @@ impl Shell {
         match Watchdog::open(device, SystemClock.boot()) {
             Ok((dog, note)) => {
                 self.notes.say(note);
+                let seconds = dog.timeout.map(|seconds| seconds.to_string()).unwrap_or_default();
+                let file = self.options.runtime_dir.join(TIMEOUT_FILE);
+                if let Err(error) =
+                    flocker_base::durable::write_plain(&file, seconds.as_bytes(), 0o600)
+                {
+                    self.notes.say(format!("cannot record the watchdog's timeout: {error}"));
+                }
                 self.watchdog = Some(dog);
                 Reply::Done
             }

@@ -10,15 +10,19 @@ use std::time::Duration;
 use flocker_base::BootTime;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use rustix::ioctl::{Updater, opcode};
+use rustix::ioctl::{Getter, Updater, opcode};
 
 /// Time between two feedings. The shortest time that a watchdog can be set to is a second.
 pub(super) const FEED_EVERY: Duration = Duration::from_millis(200);
 /// Time for what was killed to be gone. What is left then can be ended only by a reset.
 pub(super) const KILL_PATIENCE: Duration = Duration::from_secs(1);
-/// What the device is to be set to: seconds without food until the reset. The shorter, the sooner it
-/// is certain that nothing runs here while another node takes over.
-const RESET_AFTER: i32 = 1;
+/// The longest timeout that is asked for, in seconds. The shorter it is, the sooner it is certain that nothing runs
+/// here while another node takes over.
+const MAX_TIMEOUT: i32 = 120;
+/// The file in which the guard tells the agent the timeout, in seconds. It is empty if that is unknown.
+pub(super) const TIMEOUT_FILE: &str = "watchdog-timeout";
+/// `WDIOC_GETTIMEOUT`.
+const GET_TIMEOUT: rustix::ioctl::Opcode = opcode::read::<i32>(b'W', 7);
 /// `WDIOC_SETTIMEOUT`.
 const SET_TIMEOUT: rustix::ioctl::Opcode = opcode::read_write::<i32>(b'W', 6);
 
@@ -30,6 +34,8 @@ pub(super) struct Watchdog {
     fed: BootTime,
     /// It was left unfed on purpose, and this was told.
     starved: bool,
+    /// The seconds without food until the reset, if the device tells them.
+    pub(super) timeout: Option<i32>,
 }
 
 impl Watchdog {
@@ -38,12 +44,14 @@ impl Watchdog {
         let mut options = OpenOptions::new();
         let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
         let device = options.write(true).custom_flags(flags).open(path)?;
-        let said = match set_timeout(&device) {
-            Ok(seconds) => format!("the machine resets {seconds} s after the guard stops"),
-            Err(error) => format!("its timeout cannot be set ({error})"),
+        let timeout =
+            shortest(|seconds| set_timeout(&device, seconds)).or_else(|| get_timeout(&device).ok());
+        let said = match timeout {
+            Some(seconds) => format!("the machine resets {seconds} s after the guard stops"),
+            None => "its timeout cannot be set or read".to_owned(),
         };
         let note = format!("feeding watchdog {}: {said}", path.display());
-        Ok((Self { path: path.to_owned(), device, fed: now, starved: false }, note))
+        Ok((Self { path: path.to_owned(), device, fed: now, starved: false, timeout }, note))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -82,18 +90,37 @@ impl Watchdog {
     }
 }
 
+/// Sets the shortest timeout that a device takes, and returns it. Many drivers refuse less than a few seconds.
+fn shortest(set: impl Fn(i32) -> Result<i32, Errno>) -> Option<i32> {
+    (1..=MAX_TIMEOUT).map(set).find(|outcome| *outcome != Err(Errno::INVAL))?.ok()
+}
+
 /// Sets the time to the reset; answers what the device took.
 #[expect(unsafe_code, reason = "there is no safe way to set a watchdog's time")]
-fn set_timeout(device: &File) -> Result<i32, Errno> {
-    let mut seconds = RESET_AFTER;
+fn set_timeout(device: &File, mut seconds: i32) -> Result<i32, Errno> {
     // SAFETY: the request reads and writes one int, as its number says.
     unsafe { rustix::ioctl::ioctl(device, Updater::<SET_TIMEOUT, i32>::new(&mut seconds)) }?;
     Ok(seconds)
 }
 
+#[expect(unsafe_code, reason = "there is no safe way to read a watchdog's time")]
+fn get_timeout(device: &File) -> Result<i32, Errno> {
+    // SAFETY: the request writes one int, as its number says.
+    unsafe { rustix::ioctl::ioctl(device, Getter::<GET_TIMEOUT, i32>::new()) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_device_gets_the_shortest_timeout_that_it_takes() {
+        let from =
+            |least| move |seconds| if seconds < least { Err(Errno::INVAL) } else { Ok(seconds) };
+        assert_eq!([1, 3, 600].map(|least| shortest(from(least))), [Some(1), Some(3), None]);
+        assert_eq!(shortest(|_| Ok(60)), Some(60), "it rounds up");
+        assert_eq!(shortest(|_| Err(Errno::OPNOTSUPP)), None);
+    }
 
     #[test]
     fn it_is_fed_in_time_and_left_hungry_while_a_killed_service_stays() {

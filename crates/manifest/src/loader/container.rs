@@ -46,7 +46,7 @@ pub(super) fn read(
     let fields = service.section("build", log);
     let build = is_built.then(|| {
         if spec.image.is_empty() {
-            spec.image = format!("{}-{}", context.written_name(), written.to_ascii_lowercase());
+            spec.image = context.built_image(written);
         }
         let (tag, platform) = (spec.image.clone(), spec.options.platform.clone());
         build::read(fields, tag, platform, &context.directory, log)

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use super::section::long_form;
+use crate::route::{self, rules};
 use crate::yaml::{Entry, Merge, Node, Value};
 
 /// Merges `over` onto `base`; `path` holds the keys that lead to both. Merge tags stay in the result until
@@ -18,6 +20,7 @@ pub(super) fn merge(base: &mut Node, over: Node, path: &mut Vec<String>) {
     );
     let by_target =
         matches!(keys[..], ["services", _, "volumes" | "devices" | "secrets" | "configs"]);
+    let is_routes = matches!(keys[..], ["services", _, "x-flocker", "routes"]);
     // The options of one logging driver mean nothing to another.
     let drivers =
         (base.get("driver").and_then(Node::as_str), over.get("driver").and_then(Node::as_str));
@@ -28,6 +31,7 @@ pub(super) fn merge(base: &mut Node, over: Node, path: &mut Vec<String>) {
         (_, value) if replaces || other_driver => *base = Node { line, value },
         (_, Value::Null) => {}
         (Value::Map(old), Value::Map(new)) => merge_entries(old, new, path),
+        (Value::List(old), Value::List(new)) if is_routes => merge_routes(old, new),
         (Value::List(old), Value::List(new)) => merge_items(old, new, by_target),
         (_, value) => *base = Node { line, value },
     }
@@ -86,6 +90,33 @@ fn merge_items(old: &mut Vec<Node>, new: Vec<Node>, by_target: bool) {
             Some(at) => old[*at] = item,
             None => old.push(item),
         }
+    }
+}
+
+/// Appends routes. One that is already there gets the new keys and keeps its others, so that no override lifts a
+/// restriction by leaving it out.
+fn merge_routes(old: &mut Vec<Node>, new: Vec<Node>) {
+    let url = |item: &Node| {
+        let text = item.as_str().or_else(|| item.get("url")?.as_str())?;
+        Some(rules::url(&route::parse(text).ok()?))
+    };
+    let mut index: HashMap<String, usize> =
+        old.iter().enumerate().filter_map(|(at, item)| Some((url(item)?, at))).collect();
+    for item in new {
+        let Some(known) = url(&item).and_then(|url| index.remove(&url)).map(|at| &mut old[at])
+        else {
+            old.push(item);
+            continue;
+        };
+        let Value::Map(entries) = item.value else { continue };
+        let mut merged = long_form(known.clone(), "url");
+        for entry in entries {
+            merged.remove(&entry.key);
+            if let Value::Map(own) = &mut merged.value {
+                own.push(entry);
+            }
+        }
+        *known = Node { line: item.line, ..merged };
     }
 }
 

@@ -33,6 +33,14 @@ impl Context {
     pub(super) fn written_name(&self) -> &str {
         self.variables.get("COMPOSE_PROJECT_NAME").map_or(self.name.as_str(), String::as_str)
     }
+
+    /// The name that Compose gives the image of a service that has only `build`.
+    pub(super) fn built_image(&self, service: &str) -> String {
+        let is_on = |value: &String| matches!(&*value.to_lowercase(), "1" | "t" | "true" | "y");
+        let is_compatible = self.variables.get("COMPOSE_COMPATIBILITY").is_some_and(is_on);
+        let separator = if is_compatible { '_' } else { '-' };
+        format!("{}{separator}{}", self.written_name(), service.to_ascii_lowercase())
+    }
 }
 
 /// The top-level sections, which services refer to.

@@ -3,6 +3,9 @@
 //! All rules of a service are in one label, so they change together. A route that depends on the label has a key that
 //! ends with `/`. Older releases never match such a key, and this one serves it only with its entry in the label. So a route
 //! is never served without its rule, in whichever order the two records arrive.
+//!
+//! A route that an operator adds to a restricted service has no entry in the label. Its key ends with `//`, and it
+//! [inherits] the restrictions of the service's other routes. Release 0.4 finds no rule for it, and closes it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -100,6 +103,24 @@ pub fn with_rule(key: &RouteKey) -> RouteKey {
     key
 }
 
+/// Whether an operator has added the route to a service with restrictions, which then apply to it too.
+#[must_use]
+pub fn inherits(key: &RouteKey) -> bool {
+    matches!(key, RouteKey::HttpHost(text) | RouteKey::TlsName(text) if text.ends_with("//"))
+}
+
+/// The key of the same address, for which [`inherits`] holds.
+#[must_use]
+pub fn inheriting(key: &RouteKey) -> RouteKey {
+    let mut key = with_rule(key);
+    if let RouteKey::HttpHost(text) | RouteKey::TlsName(text) = &mut key
+        && !text.ends_with("//")
+    {
+        text.push('/');
+    }
+    key
+}
+
 /// A route as users write it. It is the same with and without a rule.
 #[must_use]
 pub fn url(key: &RouteKey) -> String {
@@ -130,6 +151,23 @@ pub struct Rule {
     /// The projects that may add routes under this host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub share_with: Vec<Name>,
+    /// The service that is asked about each request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward_auth: Option<ForwardAuth>,
+}
+
+/// A service that decides whether a request is admitted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ForwardAuth {
+    /// The service, which is asked at its main port.
+    pub service: Name,
+    /// The path that is requested there, with its query.
+    pub path: String,
+    /// The headers of an approval that are added to the request, in lower case.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<String>,
 }
 
 /// A redirect.
@@ -149,7 +187,19 @@ impl Rule {
     /// Whether it turns some clients away.
     #[must_use]
     pub const fn restricts(&self) -> bool {
-        self.basic_auth.is_some() || !self.allow.is_empty()
+        self.basic_auth.is_some() || !self.allow.is_empty() || self.forward_auth.is_some()
+    }
+
+    /// This rule, admitting the clients that the other admits.
+    #[must_use]
+    pub fn restricted_like(&self, other: &Self) -> Self {
+        Self {
+            basic_auth: other.basic_auth.clone(),
+            allow: other.allow.clone(),
+            forward_auth: other.forward_auth.clone(),
+            trusted_proxies: other.trusted_proxies.clone(),
+            ..self.clone()
+        }
     }
 
     /// Whether any client reaches the service.
@@ -170,8 +220,10 @@ impl Rule {
         let own = if self.strip_prefix { "" } else { path };
         let theirs = if other.strip_prefix { "" } else { other_path };
         // Two ways to one path may each have their own restriction.
-        let differs =
-            own != theirs && (self.basic_auth != other.basic_auth || self.allow != other.allow);
+        let is_alike = self.basic_auth == other.basic_auth
+            && self.allow == other.allow
+            && self.forward_auth == other.forward_auth;
+        let differs = own != theirs && !is_alike;
         (differs || !self.restricts())
             && other.restricts()
             && self.redirect.is_none()
@@ -188,6 +240,10 @@ impl fmt::Display for Rule {
             parts.push(format!("redirect {status} to {to}{path}"));
         }
         parts.extend(self.basic_auth.iter().map(|secret| format!("basic-auth {secret}")));
+        if let Some(ForwardAuth { service, path, headers }) = &self.forward_auth {
+            let copied = if headers.is_empty() { "" } else { " copying " };
+            parts.push(format!("forward-auth {service}{path}{copied}{}", headers.join(" ")));
+        }
         let projects = Vec::from_iter(self.share_with.iter().map(Name::to_string));
         for (key, list) in [
             ("allow", &self.allow),
@@ -246,6 +302,7 @@ impl Rules {
         let matches =
             |other: Address<'_>| other.host == address.host || address.is_wildcard_of(other.host);
         match self.get(key) {
+            _ if inherits(key) => true,
             Some(_) => needs_rule(key),
             None => !needs_rule(key) && !self.restricted().any(matches),
         }
@@ -260,5 +317,10 @@ impl Rules {
     /// The names of the secrets, for renaming.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut SecretName> {
         self.0.values_mut().filter_map(|rule| rule.basic_auth.as_mut())
+    }
+
+    /// The names of the services that are asked about requests, for renaming.
+    pub fn services_mut(&mut self) -> impl Iterator<Item = &mut Name> {
+        self.0.values_mut().filter_map(|rule| Some(&mut rule.forward_auth.as_mut()?.service))
     }
 }

@@ -421,6 +421,9 @@ impl<'a> Resolver<'a> {
             service.secrets.iter_mut().for_each(|it| replace(&mut it.secret, secrets));
             let mut rules = RouteRules::of(service.engine.options());
             rules.secrets_mut().for_each(|name| replace(name, secrets));
+            for name in rules.services_mut() {
+                *name = self.service(name).unwrap_or_else(|| name.clone());
+            }
             rules.store(&mut service.engine);
         }
         Ok(())

@@ -11,6 +11,7 @@ use hyper::header::{
     HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 
+use super::forwarding;
 use crate::config::{ForwardedPolicy, TrustedNet};
 
 /// The service that a peer forwards a request for.
@@ -49,10 +50,11 @@ const HTTPS: &str = "https";
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+pub(super) const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Who sent a request.
 #[derive(Clone, Debug)]
@@ -167,6 +169,14 @@ impl Origin {
         matches!(self, Self::Client(client) if client.scheme == HTTPS)
     }
 
+    /// The address of a client that is a trusted proxy.
+    pub(crate) const fn trusted_proxy(&self) -> Option<IpAddr> {
+        match self {
+            Self::Client(client) if client.trusted => Some(client.from.ip()),
+            _ => None,
+        }
+    }
+
     pub(crate) const fn is_peer(&self) -> bool {
         matches!(self, Self::Peer(_))
     }
@@ -205,6 +215,7 @@ impl ClientAddress {
         header(X_FORWARDED_FOR.as_str().as_bytes(), self.plain.as_bytes());
         header(FORWARDED.as_str().as_bytes(), self.element.as_bytes());
         header(X_FORWARDED_PROTO.as_str().as_bytes(), self.scheme.as_bytes());
+        header(X_REAL_IP.as_str().as_bytes(), self.plain.as_bytes());
         !self.trusted
     }
 }
@@ -401,16 +412,25 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     };
 }
 
-/// Whether many services would take this header for one that says where a request comes from: CGI and its
-/// successors do not tell `_` from `-`.
+/// The headers besides `Forwarded` that say where a request comes from.
+const OF_ORIGIN: [HeaderName; 6] = [
+    X_FORWARDED_FOR,
+    X_FORWARDED_HOST,
+    X_FORWARDED_PORT,
+    X_FORWARDED_PREFIX,
+    X_FORWARDED_PROTO,
+    X_REAL_IP,
+];
+
+/// Whether many services would take one header for the other: CGI and its successors do not tell `_` from `-`.
+pub(crate) fn is_alike(name: &str, other: &HeaderName) -> bool {
+    let plain = |byte: u8| if byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
+    name.bytes().map(plain).eq(other.as_str().bytes().map(plain))
+}
+
+/// Whether a header has an underscore, and is alike to one that says where a request comes from.
 pub(crate) fn is_disguised(name: &str) -> bool {
-    let is = |other: &HeaderName| {
-        let same = |(a, b): (u8, u8)| a.eq_ignore_ascii_case(&b) || (a == b'_' && b == b'-');
-        name.len() == other.as_str().len() && name.bytes().zip(other.as_str().bytes()).all(same)
-    };
-    let of_origin =
-        [X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PORT, X_FORWARDED_PROTO, X_REAL_IP];
-    name.contains('_') && of_origin.iter().any(is)
+    name.contains('_') && OF_ORIGIN.iter().any(|other| is_alike(name, other))
 }
 
 fn append_client(headers: &mut HeaderMap, client: &ClientAddress, keeps_own: bool) {
@@ -418,26 +438,37 @@ fn append_client(headers: &mut HeaderMap, client: &ClientAddress, keeps_own: boo
     for name in disguised.collect::<Vec<_>>() {
         headers.remove(name);
     }
-    if client.trusted || keeps_own {
-        if !client.trusted && client.scheme == HTTPS {
-            headers.remove(X_FORWARDED_PROTO);
+    let scheme = HeaderValue::from_static(client.scheme);
+    if !client.trusted && !keeps_own {
+        for name in OF_ORIGIN.iter().chain([&FORWARDED]) {
+            headers.remove(name);
         }
-        let plain = joined(headers, &X_FORWARDED_FOR, &client.plain);
-        let element = joined(headers, &FORWARDED, &client.element);
-        headers.insert(X_FORWARDED_FOR, plain);
-        headers.insert(FORWARDED, element);
-        headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(client.scheme));
-        return;
     }
-    headers.remove(X_FORWARDED_HOST);
-    headers.remove(X_FORWARDED_PORT);
-    headers.remove(X_REAL_IP);
-    headers.insert(X_FORWARDED_FOR, client.plain.clone());
-    headers.insert(FORWARDED, client.element.clone());
-    headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(client.scheme));
+    if [X_FORWARDED_FOR, X_FORWARDED_PROTO, FORWARDED].iter().any(|own| headers.contains_key(own)) {
+        if !client.trusted && client.scheme == HTTPS {
+            headers.insert(X_FORWARDED_PROTO, scheme.clone());
+        }
+        forwarding::reconcile(headers);
+        if headers.contains_key(FORWARDED) {
+            // The last scheme would be taken for the client's.
+            let element = client.element.as_bytes().split(|byte| *byte == b';').next();
+            let element = HeaderValue::from_bytes(element.unwrap_or_default());
+            let all = joined(headers, &FORWARDED, element.as_ref().unwrap_or(&client.element));
+            headers.insert(FORWARDED, all);
+        }
+    } else {
+        headers.insert(FORWARDED, client.element.clone());
+    }
+    let all = joined(headers, &X_FORWARDED_FOR, &client.plain);
+    headers.insert(X_FORWARDED_FOR, all);
+    headers.entry(X_FORWARDED_PROTO).or_insert(scheme);
+    headers.entry(X_REAL_IP).or_insert_with(|| client.plain.clone());
 }
 
 fn joined(headers: &HeaderMap, name: &HeaderName, last: &HeaderValue) -> HeaderValue {
+    if !headers.contains_key(name) {
+        return last.clone();
+    }
     let mut all = Vec::new();
     for value in headers.get_all(name) {
         all.extend_from_slice(value.as_bytes());

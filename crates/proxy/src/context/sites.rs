@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use flocker_base::ServiceId;
+use hyper::header::HeaderName;
 
 use super::RouteEntry;
 use crate::routing::certificate::Certificate;
@@ -21,6 +22,8 @@ pub(crate) struct Sites {
     tls: HashMap<String, Site>,
     /// The services that have a route with an access rule.
     restricted: HashSet<ServiceId>,
+    /// The headers in which a service is told of its user, on any of its routes.
+    identity_headers: HashMap<ServiceId, Arc<Vec<HeaderName>>>,
 }
 
 #[derive(Debug, Default)]
@@ -49,11 +52,26 @@ pub(crate) struct Routed {
     pub(crate) rewrite: Option<Arc<HttpRoute>>,
     /// The client's node routed it by a table in which the service has access rules.
     pub(crate) is_checked: bool,
+    /// The headers that only `forward-auth` may set for its service.
+    pub(crate) identity_headers: Option<Arc<Vec<HeaderName>>>,
+}
+
+impl Routed {
+    /// Whether more than routing must happen to the request.
+    pub(crate) fn has_rules(&self) -> bool {
+        self.rewrite.is_some() || !self.restrictions.is_empty() || self.identity_headers.is_some()
+    }
 }
 
 impl From<RouteEntry> for Routed {
     fn from(entry: RouteEntry) -> Self {
-        Self { entry, restrictions: Vec::new(), rewrite: None, is_checked: false }
+        Self {
+            entry,
+            restrictions: Vec::new(),
+            rewrite: None,
+            is_checked: false,
+            identity_headers: None,
+        }
     }
 }
 
@@ -109,6 +127,12 @@ impl Sites {
             if route.is_restricted() {
                 sites.restricted.insert(route.service);
             }
+            for name in route.forward_auth.iter().flat_map(|own| &own.headers) {
+                let all = Arc::make_mut(sites.identity_headers.entry(route.service).or_default());
+                if !all.contains(name) {
+                    all.push(name.clone());
+                }
+            }
             route.host = key;
             site.entries.push(RouteEntry::anew(service, counted.get(&url(&route)).copied()));
             site.paths.insert(route);
@@ -158,6 +182,7 @@ impl Sites {
                 restrictions: site.paths.restrictions(path),
                 rewrite: route.rewrites().then(|| Arc::clone(route)),
                 is_checked: self.is_restricted(route.service),
+                identity_headers: self.identity_headers.get(&route.service).cloned(),
             }
         }))
     }

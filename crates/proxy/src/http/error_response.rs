@@ -7,13 +7,18 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use flocker_base::Clock;
 use flocker_base::StoreId;
-use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{
+    CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use hyper::{HeaderMap, Response, StatusCode};
 
 use crate::codec::http_headers::{self, REFUSED};
 use crate::config::ProxyConfig;
+use crate::context::Shared;
 use crate::http::response_body::ResponseBody;
 use crate::io::deadlines::Expired;
+use crate::routing::http_route::Page;
+use crate::service::Service;
 use crate::service::gate::core::Refusal;
 
 /// Now, as HTTP writes it.
@@ -35,6 +40,8 @@ pub(crate) struct ErrorResponse {
     pub(crate) moved_to: Option<StoreId>,
     /// The connection can't be used any further.
     pub(crate) close: bool,
+    /// What the client reads instead of the text.
+    pub(crate) page: Option<Box<Page>>,
 }
 
 impl ErrorResponse {
@@ -46,6 +53,7 @@ impl ErrorResponse {
             handed_back: false,
             moved_to: None,
             close: false,
+            page: None,
         }
     }
 
@@ -63,7 +71,19 @@ impl ErrorResponse {
     }
 
     /// The gate did not let a request in.
-    pub(crate) fn refused(label: &str, config: &ProxyConfig, why: Refusal) -> Self {
+    pub(crate) fn refused(shared: &Shared, service: &Service, why: Refusal) -> Self {
+        let response = Self::of_refusal(&service.label(), &shared.config, why);
+        let page = shared.outage_pages.load().get(&service.id).cloned().map(Box::new);
+        Self { page: page.filter(|_| response.is_failure()), ..response }
+    }
+
+    /// A page is what the operator has asked for, so it is neither logged nor counted as a failure.
+    pub(crate) fn maintenance(page: &Page) -> Response<ResponseBody> {
+        let page = Some(Box::new(page.clone()));
+        Self { page, ..Self::unavailable("") }.into_response(false)
+    }
+
+    fn of_refusal(label: &str, config: &ProxyConfig, why: Refusal) -> Self {
         match why {
             Refusal::TooMany => Self::unavailable(format!(
                 "service '{label}' is moving or unavailable, and this node's limit of {} waiting \
@@ -148,8 +168,11 @@ impl ErrorResponse {
     }
 
     /// What the client reads of it.
-    pub(crate) fn body(&self) -> String {
-        format!("flocker: {}\n", self.text)
+    pub(crate) fn body(&self) -> Bytes {
+        match &self.page {
+            Some(page) => page.html.clone(),
+            None => format!("flocker: {}\n", self.text).into(),
+        }
     }
 
     /// All but the body, as HTTP/1.1 writes it. `is_last`: the connection ends with it.
@@ -171,7 +194,7 @@ impl ErrorResponse {
     }
 
     pub(crate) fn into_response(self, to_peer: bool) -> Response<ResponseBody> {
-        let mut response = Response::new(ResponseBody::text(Bytes::from(self.body())));
+        let mut response = Response::new(ResponseBody::text(self.body()));
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers(to_peer);
         response
@@ -182,6 +205,11 @@ impl ErrorResponse {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         if self.retry {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if let Some(page) = &self.page {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            headers.insert(RETRY_AFTER, page.retry_after.as_secs().into());
         }
         if self.status == StatusCode::UNAUTHORIZED {
             let challenge = r#"Basic realm="Restricted", charset="UTF-8""#;

@@ -477,7 +477,7 @@ impl<'a> Exchange<'a> {
     }
 
     fn refused(&self, why: Refusal) -> ErrorResponse {
-        ErrorResponse::refused(&self.service.label(), &self.session.shared.config, why)
+        ErrorResponse::refused(&self.session.shared, &self.service, why)
     }
 }
 

@@ -194,7 +194,7 @@ impl<S: Wire> Line<'_, S> {
             }
             None if self.session.acme(asked.host).is_some() => None,
             None => self.session.named(asked.host, asked.path).ok().filter(|routed| {
-                if routed.rewrite.is_some() || !routed.restrictions.is_empty() {
+                if routed.has_rules() {
                     return false;
                 }
                 match self.session.forwarding(routed) {
@@ -284,13 +284,8 @@ impl<S: Wire> Line<'_, S> {
                 (entered, self.session.shared.context.clock.boot())
             }
         };
-        let config = &self.session.shared.config;
-        match entered {
-            Ok(pass) => Ok((pass, now)),
-            Err(why) => {
-                Err(Trouble::ErrorResponse(ErrorResponse::refused(&service.label(), config, why)))
-            }
-        }
+        let refused = |why| ErrorResponse::refused(&self.session.shared, service, why);
+        entered.map(|pass| (pass, now)).map_err(|why| Trouble::ErrorResponse(refused(why)))
     }
 
     /// Gives the proxy's own answer.
@@ -300,7 +295,7 @@ impl<S: Wire> Line<'_, S> {
         let date = error_response::date(&*self.session.shared.context.clock);
         let mut bytes = answer.head(&date, self.session.origin.is_peer(), is_last);
         if !to_head {
-            bytes.extend_from_slice(answer.body().as_bytes());
+            bytes.extend_from_slice(&answer.body());
         }
         self.session.context.watch.enter(Phase::Idle);
         match self.write(&bytes).await {

@@ -1,24 +1,49 @@
 //! Applies a route's rules to one request, on the node that has the client and before the request is held.
 //! Nothing is decided for a whole connection, and no message shows a credential.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use hyper::header::{AUTHORIZATION, HeaderValue, LOCATION, UPGRADE};
+use hyper::header::{AUTHORIZATION, LOCATION, UPGRADE};
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
 use zeroize::Zeroizing;
 
-use crate::codec::http_headers::{self, Origin, X_FORWARDED_FOR};
-use crate::config::ForwardedPolicy;
+use crate::codec::forwarding::forwarded_for;
+use crate::codec::http_headers::{self, Origin, X_FORWARDED_PREFIX};
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
 use crate::http::response_body::ResponseBody;
-use crate::routing::http_route::{HttpRoute, Redirect};
+use crate::routing::http_route::{HttpRoute, Page, Redirect};
 use crate::routing::path;
 use crate::upstream::request_body::RequestBody;
 
 const MAX_AUTHORIZATION_BYTES: usize = 1024;
+
+/// The client's address, behind any trusted proxies.
+fn client_of(
+    shared: &Shared,
+    origin: &Origin,
+    route: &HttpRoute,
+    headers: &HeaderMap,
+) -> Option<IpAddr> {
+    route.client(origin.address()?.ip(), &forwarded_for(headers), shared.config.forwarded.trusted())
+}
+
+/// The page that this client gets, if the route is in maintenance.
+pub(super) fn maintenance_page<'a>(
+    shared: &Shared,
+    origin: &Origin,
+    route: &'a HttpRoute,
+    headers: &HeaderMap,
+) -> Option<&'a Page> {
+    let maintenance = route.maintenance.as_ref()?;
+    let client = client_of(shared, origin, route, headers);
+    let is_allowed =
+        client.is_some_and(|own| maintenance.allow.iter().any(|net| net.contains(own)));
+    (!is_allowed).then_some(&maintenance.page)
+}
 
 /// Refuses a request unless each of the routes admits it. Cancel safe.
 pub(super) async fn authorize(
@@ -27,16 +52,12 @@ pub(super) async fn authorize(
     routes: &[Arc<HttpRoute>],
     headers: &HeaderMap,
 ) -> Result<(), ErrorResponse> {
-    let forwarded_for: Vec<_> =
-        headers.get_all(X_FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
-    let trusted = match &shared.config.forwarded {
-        ForwardedPolicy::AppendFrom(networks) => networks.as_slice(),
-        ForwardedPolicy::Replace => &[],
-    };
     for route in routes {
-        let sender = origin.address().map(|address| address.ip());
-        let client = sender.and_then(|sender| route.client(sender, &forwarded_for, trusted));
-        let Some(client) = client else {
+        if route.is_closed {
+            let text = "this path is restricted, and no service is behind it";
+            return Err(ErrorResponse::new(StatusCode::NOT_FOUND, text));
+        }
+        let Some(client) = client_of(shared, origin, route, headers) else {
             let text = "X-Forwarded-For does not name the client's address";
             return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
         };
@@ -112,7 +133,7 @@ pub(super) fn strip(request: &mut Request<RequestBody>, prefix: &str) -> Result<
     let mut parts = request.uri().clone().into_parts();
     parts.path_and_query = Some(target.parse().map_err(|_invalid| malformed_path())?);
     *request.uri_mut() = Uri::from_parts(parts).map_err(|_invalid| malformed_path())?;
-    request.headers_mut().insert("x-forwarded-prefix", http_headers::value(prefix));
+    request.headers_mut().insert(X_FORWARDED_PREFIX, http_headers::value(prefix));
     Ok(())
 }
 

@@ -8,16 +8,20 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock, StoreId};
 use hyper::body::{Body, Incoming};
 use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
+use hyper::http::request::Parts;
 use hyper::http::uri::{Authority, Scheme};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 
+use crate::codec::forwarding::name_real_client;
 use crate::codec::http_headers::{self, CHECKED, Forwarding, Origin, SERVICE, Wants};
+use crate::config::TrustedNet;
 use crate::context::sites::Routed;
 use crate::context::{RouteEntry, Shared};
 use crate::http::access_log::{AccessLine, without_userinfo};
 use crate::http::acme;
 use crate::http::error_response::ErrorResponse;
 use crate::http::exchange::Exchange;
+use crate::http::forward_auth::{self, Approval, Verdict};
 use crate::http::response_body::ResponseBody;
 use crate::http::rules;
 use crate::http::side_channel::{self, SideChannel};
@@ -112,17 +116,33 @@ impl Session {
     ) -> Result<Response<ResponseBody>, (ErrorResponse, Option<Arc<Service>>)> {
         let (routed, hops) = self.route(&request).map_err(|answer| (answer, None))?;
         let forwarding = self.forwarding(&routed);
-        let Routed { entry, restrictions, rewrite, is_checked } = routed;
+        let Routed { entry, restrictions, rewrite, is_checked, identity_headers } = routed;
+        if let Some(page) = rewrite.as_deref().and_then(|route| {
+            rules::maintenance_page(&self.shared, &self.origin, route, request.headers())
+        }) {
+            self.context.watch.enter(Phase::Idle);
+            return Ok(ErrorResponse::maintenance(page));
+        }
         let RouteEntry { service, counts } = entry;
         let began = self.clock().boot();
         let blame = Arc::clone(&service);
         let exchanged = async {
             let mut request = self.checked(request)?;
             let begun = locked(&self.begun).take();
+            if let Some(names) = &identity_headers {
+                forward_auth::remove_forged(request.headers_mut(), names);
+            }
+            let mut approval = Approval::default();
             if !restrictions.is_empty() {
-                let headers = request.headers();
-                Box::pin(rules::authorize(&self.shared, &self.origin, &restrictions, headers))
-                    .await?;
+                let (head, body) = request.into_parts();
+                match Box::pin(self.admit(&restrictions, &head)).await? {
+                    Verdict::Admitted(given) => approval = given,
+                    Verdict::Refused(response) => {
+                        self.context.watch.enter(Phase::Idle);
+                        return Ok(*response);
+                    }
+                }
+                request = Request::from_parts(head, body);
             }
             if let Some(route) = &rewrite
                 && let Some(to) = &route.redirect
@@ -150,7 +170,13 @@ impl Session {
                 return side_channel::answer(self, &service, &beside?).await;
             }
             let expects_continue = request.headers().contains_key(hyper::header::EXPECT);
-            let request = self.rewritten(request, wants, forwarding, rewrite.as_deref())?;
+            let proxies = rewrite.as_ref().map_or(&[][..], |route| &route.trusted_proxies);
+            let mut request = self.rewritten(request, wants, forwarding, proxies)?;
+            if let Some(route) = rewrite.as_ref().filter(|route| route.strip_prefix) {
+                rules::strip(&mut request, route.prefix())?;
+            }
+            // This comes last, so that the client cannot have them removed through `Connection`.
+            approval.add_to(request.headers_mut());
             let target = request.uri().path().len() + request.uri().query().map_or(0, str::len);
             let weight = http_headers::weight(request.headers(), target);
             let mut exchange = Exchange::new(self, service, wants, weight, hops);
@@ -165,6 +191,16 @@ impl Session {
             counts.note(self.clock().boot() - began, status.is_server_error());
         }
         answered.map_err(|answer| (answer, Some(blame)))
+    }
+
+    /// Applies the access rules of these routes. Cancel safe.
+    async fn admit(
+        &self,
+        routes: &[Arc<HttpRoute>],
+        head: &Parts,
+    ) -> Result<Verdict, ErrorResponse> {
+        rules::authorize(&self.shared, &self.origin, routes, &head.headers).await?;
+        forward_auth::ask_all(self, routes, head).await
     }
 
     /// Which service the request is for, and through which nodes it came.
@@ -297,13 +333,13 @@ impl Session {
         Ok(Request::from_parts(head, body))
     }
 
-    /// The request as an upstream gets it.
-    fn rewritten(
+    /// The request as an upstream gets it. Its route trusts these `proxies`.
+    pub(super) fn rewritten(
         &self,
         request: Request<RequestBody>,
         wants: Wants,
         forwarding: Forwarding,
-        route: Option<&HttpRoute>,
+        proxies: &[TrustedNet],
     ) -> Result<Request<RequestBody>, ErrorResponse> {
         let (mut head, body) = request.into_parts();
         if let Some(authority) = head.uri.authority() {
@@ -322,9 +358,14 @@ impl Session {
         }
         head.version = Version::HTTP_11;
         head.extensions.clear();
-        let trusting = route.map(|route| self.origin.clone().trusting(&route.trusted_proxies));
+        let trusting = (!proxies.is_empty()).then(|| self.origin.clone().trusting(proxies));
         let origin = trusting.as_ref().unwrap_or(&self.origin);
         http_headers::prepare_request(&mut head.headers, origin, wants, forwarding);
+        if let Some(sender) = origin.trusted_proxy().filter(|_| forwarding != Forwarding::Verbatim)
+        {
+            let trusted = [proxies, self.shared.config.forwarded.trusted()];
+            name_real_client(&mut head.headers, sender, trusted);
+        }
         if wants != Wants::Call && !body.is_end_stream() && body.size_hint().exact().is_none() {
             // Without it, hyper takes a GET for one without a body.
             head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -333,11 +374,7 @@ impl Session {
             head.version = Version::HTTP_2;
             head.uri = with_host(head.uri, head.headers.remove(HOST))?;
         }
-        let mut request = Request::from_parts(head, body);
-        if let Some(route) = route.filter(|route| route.strip_prefix) {
-            rules::strip(&mut request, route.prefix())?;
-        }
-        Ok(request)
+        Ok(Request::from_parts(head, body))
     }
 
     pub(crate) fn log(&self, answer: &ErrorResponse, service: Option<&Service>) {

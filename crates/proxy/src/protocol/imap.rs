@@ -104,8 +104,8 @@ async fn enter(
     user: &str,
     words: Vec<Bytes>,
 ) -> io::Result<Next> {
-    let log_in = async |caller: &Client<'_>, reached: &mut Backend| {
-        log_in(caller, reached, tag, words).await
+    let log_in = async |caller: &Client<'_>, reached: Backend| {
+        Box::pin(log_in(caller, reached, tag, words)).await
     };
     let refuse = |why: Refusal, text: &str| {
         let code = match why {
@@ -117,29 +117,46 @@ async fn enter(
     lines::enter(caller, user, log_in, refuse).await
 }
 
-/// Says a login to the server. What it answered, and whether it consents.
+/// Says a login to the server, within TLS if it demands that. What it answered, and whether it consents.
 async fn log_in(
     caller: &Client<'_>,
-    reached: &mut Backend,
+    mut reached: Backend,
     tag: &str,
     words: Vec<Bytes>,
-) -> io::Result<(Vec<u8>, bool)> {
+) -> io::Result<(Backend, Vec<u8>, bool)> {
     let greeting = reached.line(caller).await?;
     if !greeting.starts_with(b"* OK") {
         return Err(odd(&greeting));
     }
     let can = |what: &str| imap::lists(&greeting, what);
-    if can("LOGINDISABLED") {
-        let text = "it does not accept passwords without TLS: configure it to trust its \
-            container's network (Dovecot: login_trusted_networks)";
+    if can("LOGINDISABLED") && !can("STARTTLS") {
+        let text = "it does not accept passwords without TLS, and offers none: give it a \
+            certificate, or have it trust its container's network (Dovecot: login_trusted_networks)";
         return Err(io::Error::other(text));
+    }
+    if can("LOGINDISABLED") {
+        reached = secure(caller, reached).await?;
     }
     if let (Some(address), true) = (caller.address(), can("ID")) {
         // Dovecot takes the client's address from those whom it trusts; others only log it.
         let id = format!("{OWN_TAG} ID (\"x-originating-ip\" \"{address}\")\r\n");
-        ask(caller, reached, OWN_TAG, vec![id.into()]).await?;
+        ask(caller, &mut reached, OWN_TAG, vec![id.into()]).await?;
     }
-    ask(caller, reached, tag, words).await
+    let (mut said, mut is_in) = ask(caller, &mut reached, tag, words.clone()).await?;
+    let wants_tls = !is_in && String::from_utf8_lossy(&said).contains("[PRIVACYREQUIRED]");
+    if wants_tls && can("STARTTLS") && !can("LOGINDISABLED") {
+        reached = secure(caller, reached).await?;
+        (said, is_in) = ask(caller, &mut reached, tag, words).await?;
+    }
+    Ok((reached, said, is_in))
+}
+
+async fn secure(caller: &Client<'_>, mut reached: Backend) -> io::Result<Backend> {
+    let command = format!("{OWN_TAG} STARTTLS\r\n");
+    match ask(caller, &mut reached, OWN_TAG, vec![command.into()]).await? {
+        (_, true) => reached.secure().await,
+        (said, false) => Err(odd(&said)),
+    }
 }
 
 /// Says a command, each part once the server wants it. The answer, and whether it is a consent.

@@ -1,4 +1,4 @@
-//! The node's TLS to a service's database server: some accounts require it, and some
+//! The node's TLS to a service's database or mail server: some accounts require it, and some
 //! clients send their password only inside it. The server's certificate, usually self-signed, is
 //! not verified: the agent has identified the container, and nodes authenticate each other.
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Backend, Client};
+use super::{Backend, Client, inner_tls};
 use crate::codec::line::{domain_name, line};
 use crate::service::Service;
 
 /// So many words in vain are a client's last.
 const MAX_VAIN: usize = 20;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What comes of a client's words.
 pub(super) enum Next {
@@ -115,6 +116,12 @@ impl Client<'_> {
 }
 
 impl Backend {
+    /// Continues within TLS, which the server has just agreed to.
+    pub(super) async fn secure(self) -> io::Result<Self> {
+        let handshake = Box::pin(inner_tls::begin(self));
+        Ok(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??.0)
+    }
+
     /// Waits for the server's next line, with its end.
     pub(super) async fn line(&mut self, caller: &Client<'_>) -> io::Result<Bytes> {
         let limit = caller.shared.config.response_timeout;
@@ -128,7 +135,7 @@ impl Backend {
 pub(super) async fn enter(
     caller: &mut Client<'_>,
     user: &str,
-    log_in: impl AsyncFnOnce(&Client<'_>, &mut Backend) -> io::Result<(Vec<u8>, bool)>,
+    log_in: impl AsyncFnOnce(&Client<'_>, Backend) -> io::Result<(Backend, Vec<u8>, bool)>,
     refuse: impl Fn(Refusal, &str) -> String,
 ) -> io::Result<Next> {
     let Some(service) = caller.listing.find(&mailbox_names(user)) else {
@@ -136,8 +143,8 @@ pub(super) async fn enter(
         return Ok(Next::Vain);
     };
     let why = match caller.reach(&service).await? {
-        Ok(mut reached) => match log_in(caller, &mut reached).await {
-            Ok((said, is_in)) => {
+        Ok(reached) => match log_in(caller, reached).await {
+            Ok((mut reached, said, is_in)) => {
                 if is_in {
                     // From the moment in which the client knows it.
                     reached.slot.wait_for();

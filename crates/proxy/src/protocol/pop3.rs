@@ -137,9 +137,9 @@ fn login_lines(user: &str, password: &[u8]) -> Vec<Bytes> {
 
 /// Has a user's server decide whether it may enter.
 async fn enter(caller: &mut Client<'_>, user: &str, words: Vec<Bytes>) -> io::Result<Next> {
-    let log_in = async |caller: &Client<'_>, reached: &mut Backend| {
-        let said = log_in(caller, reached, words).await?;
-        Ok((said.to_vec(), said.starts_with(b"+OK")))
+    let log_in = async |caller: &Client<'_>, reached: Backend| {
+        let (reached, said) = Box::pin(log_in(caller, reached, &words)).await?;
+        Ok((reached, said.to_vec(), said.starts_with(b"+OK")))
     };
     let refuse = |why: Refusal, text: &str| {
         let code = match why {
@@ -151,12 +151,12 @@ async fn enter(caller: &mut Client<'_>, user: &str, words: Vec<Bytes>) -> io::Re
     lines::enter(caller, user, log_in, refuse).await
 }
 
-/// Says a login to the server. Its last answer.
+/// Says a login to the server, within TLS if it demands that. Its last answer.
 async fn log_in(
     caller: &Client<'_>,
-    reached: &mut Backend,
-    words: Vec<Bytes>,
-) -> io::Result<Bytes> {
+    mut reached: Backend,
+    words: &[Bytes],
+) -> io::Result<(Backend, Bytes)> {
     let greeting = reached.line(caller).await?;
     if !greeting.starts_with(b"+OK") {
         return Err(odd(&greeting));
@@ -167,16 +167,25 @@ async fn log_in(
         reached.line(caller).await?;
     }
     let mut answer = greeting;
-    for word in words {
+    for (index, word) in words.iter().enumerate() {
         if !answer.starts_with(b"+") {
             break;
         }
-        reached.side.say(&word).await?;
+        reached.side.say(word).await?;
         answer = reached.line(caller).await?;
+        // The first line has no password, so a refusal of it may be a demand for TLS.
+        if index == 0 && answer.starts_with(b"-ERR") {
+            reached.side.say(b"STLS\r\n").await?;
+            if reached.line(caller).await.is_ok_and(|said| said.starts_with(b"+OK")) {
+                reached = reached.secure().await?;
+                reached.side.say(word).await?;
+                answer = reached.line(caller).await?;
+            }
+        }
     }
     // It must have decided by now.
     if answer.starts_with(b"+OK") || answer.starts_with(b"-ERR") {
-        Ok(answer)
+        Ok((reached, answer))
     } else {
         Err(odd(&answer))
     }

@@ -10,10 +10,9 @@ use super::{Client, sasl};
 use crate::codec::smtp::command::{self, Recipient, Sender, Wish};
 use server::{PATIENCE, Reply, Server};
 
+mod extensions;
 mod server;
 
-/// What all servers can do, or the proxy does for them.
-const EXTENSIONS: [&str; 5] = ["PIPELINING", "SIZE", "8BITMIME", "SMTPUTF8", "ENHANCEDSTATUSCODES"];
 /// The port on which servers bring mail to others: nobody logs in there.
 const EXCHANGE: u16 = 25;
 
@@ -78,8 +77,12 @@ impl Smtp {
         match wish {
             Wish::Hello { name, extended } => {
                 self.reset().await;
+                let offer = if extended {
+                    offer(caller, &Box::pin(extensions::common(caller, &name)).await)
+                } else {
+                    "250 flocker".to_owned()
+                };
                 self.name = Some(name);
-                let offer = if extended { offer(caller) } else { "250 flocker".to_owned() };
                 say(caller, &offer, Next::More).await
             }
             Wish::Mail(_) | Wish::Auth(_) if self.name.is_none() => {
@@ -157,9 +160,9 @@ impl Smtp {
             None => {
                 let name = self.name.as_deref().unwrap_or_default();
                 match Server::reach(caller, service, name).await? {
-                    Ok(mut server) => match server.begin(sender).await? {
-                        None => server,
-                        Some(refusal) => {
+                    Ok(server) => match Box::pin(server.begin(sender)).await? {
+                        (server, None) => server,
+                        (server, Some(refusal)) => {
                             server.leave().await;
                             return pass(caller, &refusal, Next::More).await;
                         }
@@ -214,6 +217,10 @@ impl Smtp {
         };
         let name = self.name.as_deref().unwrap_or_default();
         let mut server = match Server::reach(caller, service, name).await? {
+            // Such a server takes passwords only within TLS.
+            Ok(server) if !server.can("AUTH") && server.can("STARTTLS") => {
+                Box::pin(server.secure()).await?
+            }
             Ok(server) => server,
             Err(refusal) => return pass(caller, &refusal, Next::Vain).await,
         };
@@ -249,9 +256,9 @@ fn is_exchange(caller: &Client<'_>) -> bool {
 }
 
 /// The answer to a greeting.
-fn offer(caller: &Client<'_>) -> String {
+fn offer(caller: &Client<'_>, extensions: &[&str]) -> String {
     let mut all = vec!["flocker".to_owned()];
-    all.extend(EXTENSIONS.map(str::to_owned));
+    all.extend(extensions.iter().copied().map(str::to_owned));
     if caller.may_secure() {
         all.push("STARTTLS".to_owned());
     }

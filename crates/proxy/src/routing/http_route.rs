@@ -1,9 +1,14 @@
 //! A route for a path prefix, with its rules. Pure: it reads no request and verifies no password.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::time::Duration;
 
+use bytes::Bytes;
 use flocker_base::ServiceId;
+use hyper::header::HeaderName;
+use hyper::http::uri::PathAndQuery;
 
+use crate::codec::forwarding;
 use crate::config::TrustedNet;
 use crate::routing::htpasswd::Htpasswd;
 
@@ -30,6 +35,12 @@ pub struct HttpRoute {
     pub users: Option<Htpasswd>,
     /// Proxies whose forwarding headers are believed, besides those of [`crate::ProxyConfig::forwarded`].
     pub trusted_proxies: Vec<TrustedNet>,
+    /// The service that must admit each request, after `allow` and `users` have.
+    pub forward_auth: Option<ForwardAuth>,
+    /// The page that clients get instead of the service.
+    pub maintenance: Option<Maintenance>,
+    /// Whether nobody is admitted. The response is 404, and the path does not fall to a shorter route.
+    pub is_closed: bool,
 }
 
 impl HttpRoute {
@@ -46,6 +57,9 @@ impl HttpRoute {
             allow: None,
             users: None,
             trusted_proxies: Vec::new(),
+            forward_auth: None,
+            maintenance: None,
+            is_closed: false,
         }
     }
 
@@ -55,12 +69,18 @@ impl HttpRoute {
     }
 
     pub(crate) const fn is_restricted(&self) -> bool {
-        self.allow.is_some() || self.users.is_some()
+        self.allow.is_some()
+            || self.users.is_some()
+            || self.forward_auth.is_some()
+            || self.is_closed
     }
 
     /// Whether an admitted request is treated otherwise than on a plain route.
     pub(crate) fn rewrites(&self) -> bool {
-        self.strip_prefix || self.redirect.is_some() || !self.trusted_proxies.is_empty()
+        self.strip_prefix
+            || self.redirect.is_some()
+            || !self.trusted_proxies.is_empty()
+            || self.maintenance.is_some()
     }
 
     /// The nearest address that is not a trusted proxy's; anything before it may be forged.
@@ -71,15 +91,55 @@ impl HttpRoute {
         forwarded_for: &[&[u8]],
         also_trusted: &[TrustedNet],
     ) -> Option<IpAddr> {
-        let mut client = sender;
-        for hop in forwarded_for.iter().flat_map(|line| line.split(|byte| *byte == b',')).rev() {
-            if !self.trusted_proxies.iter().chain(also_trusted).any(|net| net.contains(client)) {
-                break;
-            }
-            let hop = std::str::from_utf8(hop.trim_ascii()).ok()?;
-            client = hop.parse().or_else(|_| hop.parse::<SocketAddr>().map(|at| at.ip())).ok()?;
-        }
-        Some(client.to_canonical())
+        forwarding::client_behind(sender, forwarded_for, [&self.trusted_proxies, also_trusted])
+    }
+}
+
+/// A service that is asked whether a request is admitted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForwardAuth {
+    pub(crate) service: ServiceId,
+    pub(crate) path: PathAndQuery,
+    pub(crate) headers: Vec<HeaderName>,
+}
+
+impl ForwardAuth {
+    /// It is asked at this path, and these headers of its approval are added to the request. `None` if the path or
+    /// a name is invalid.
+    #[must_use]
+    pub fn new(service: ServiceId, path: &str, headers: &[String]) -> Option<Self> {
+        let headers = headers.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?;
+        Some(Self { service, path: path.parse().ok().filter(|_| path.starts_with('/'))?, headers })
+    }
+}
+
+/// A page that is served with the status 503.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    pub(crate) html: Bytes,
+    pub(crate) retry_after: Duration,
+}
+
+impl Page {
+    /// `retry_after` is sent in whole seconds.
+    #[must_use]
+    pub fn new(html: String, retry_after: Duration) -> Self {
+        Self { html: html.into(), retry_after }
+    }
+}
+
+/// The page of a route that is in maintenance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Maintenance {
+    pub(crate) page: Page,
+    pub(crate) allow: Vec<TrustedNet>,
+}
+
+impl Maintenance {
+    /// Clients in the networks of `allow` do not get the page, and must still pass the route's access rules.
+    #[must_use]
+    pub const fn new(page: Page, allow: Vec<TrustedNet>) -> Self {
+        Self { page, allow }
     }
 }
 

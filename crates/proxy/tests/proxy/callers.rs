@@ -15,6 +15,7 @@ mod mysql;
 mod postgres;
 mod smtp;
 mod ssh;
+mod strict_mail;
 
 /// The service is at `backend`, and its clients say one of these names for it.
 fn called(protocol: Protocol, names: &[&str], place: Place, own: &[Certificate]) -> RouteTable {

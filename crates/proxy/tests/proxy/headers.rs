@@ -44,7 +44,8 @@ async fn the_clients_address_is_told_and_what_it_claims_itself_is_dropped() {
         assert_eq!(all(&seen, "x-forwarded-for"), ["127.0.0.1"]);
         assert_eq!(all(&seen, "forwarded"), ["for=127.0.0.1;proto=http"]);
         assert_eq!(all(&seen, "x-forwarded-proto"), ["http"]);
-        for gone in ["x-forwarded-host", "x-real-ip", "flocker-service", "flocker-hops"] {
+        assert_eq!(all(&seen, "x-real-ip"), ["127.0.0.1"]);
+        for gone in ["x-forwarded-host", "flocker-service", "flocker-hops"] {
             assert!(!seen.headers.contains_key(gone), "{gone}");
         }
         // Many services would read them as the same.
@@ -62,7 +63,8 @@ async fn a_trusted_proxy_in_front_is_believed_and_appended_to() {
     for forwarded in [false, true] {
         let seen = seen_with(trusting.clone(), forwarded, SPOOFED).await;
         assert_eq!(all(&seen, "x-forwarded-for"), ["6.6.6.6, 127.0.0.1"]);
-        assert_eq!(all(&seen, "forwarded"), ["for=6.6.6.6, for=127.0.0.1;proto=http"]);
+        assert_eq!(all(&seen, "forwarded"), ["for=6.6.6.6, for=127.0.0.1"]);
+        assert_eq!(all(&seen, "x-real-ip"), ["6.6.6.6"]);
         assert_eq!(all(&seen, "x-forwarded-proto"), ["https"]);
         assert!(!seen.headers.contains_key("flocker-hops"));
     }

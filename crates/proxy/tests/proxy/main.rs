@@ -5,6 +5,7 @@ mod bodies;
 mod callers;
 mod calls;
 mod faults;
+mod forward_auth;
 mod gate;
 mod general;
 mod harness;

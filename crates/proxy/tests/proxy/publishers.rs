@@ -119,7 +119,8 @@ async fn one_connection_may_alternate_between_the_publisher_and_a_route() {
                 };
                 assert!(seen.starts_with(peer) && !seen.contains("flocker"), "{seen}");
                 assert!(seen.contains(&format!("x-forwarded-for: {forwarded}\r\n")), "{seen}");
-                assert_eq!(seen.contains("x-real-ip"), host == "any", "{seen}");
+                let real = if host == "any" { "192.0.2.2" } else { forwarded };
+                assert!(seen.contains(&format!("x-real-ip: {real}\r\n")), "{seen}");
             }
         }
     }

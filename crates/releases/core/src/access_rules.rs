@@ -2,22 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker_manifest::route::rules::{Address, Rules, needs_rule, url, with_rule};
+use flocker_gossip::map::MapView;
+use flocker_manifest::route::rules::{Address, Rules, inherits, needs_rule, url};
+use flocker_model::RouteKey;
 use flocker_plan::model;
+use flocker_records::annotations::ROUTE_RULE;
 
 use crate::definitions::{Definitions, Route};
 
 impl Definitions {
     /// Keeps the present routes, rules and passwords of the services on restricted hosts, and drops the routes that
     /// do not fit their service's rules. Returns warnings.
-    pub fn keep_access_rules(&mut self, present: &Self) -> Vec<String> {
+    pub fn keep_access_rules(&mut self, view: &MapView, present: &Self) -> Vec<String> {
         let rules = Vec::from_iter(present.specs().map(|spec| Rules::of(spec.options())));
         let hosts = BTreeSet::from_iter(rules.iter().flat_map(Rules::restricted).map(|at| at.host));
         let is_restricted =
             |route: &Route| Address::of(&route.spec.key).is_some_and(|at| hosts.contains(at.host));
         let routes = present.active_routes().filter(|route| is_restricted(route));
         let kept = BTreeSet::from_iter(routes.map(|route| &route.service));
-        let mut warnings = Vec::new();
+        let mut warnings = self.keep_stored_rules(view, present);
         for old in present.specs().filter(|old| kept.contains(&old.name)) {
             let Some(new) = self.services.get_mut(&old.name) else { continue };
             let mut differs = Rules::of(new.spec.options()) != Rules::of(old.options());
@@ -53,18 +56,48 @@ impl Definitions {
         warnings
     }
 
+    /// Gives the services that return the restrictions and passwords that their addresses had last.
+    fn keep_stored_rules(&mut self, view: &MapView, present: &Self) -> Vec<String> {
+        let stored = BTreeMap::from_iter(ROUTE_RULE.all(view).filter(|(_, own)| {
+            own.project.as_ref() == Some(&self.project.name) && own.rule.restricts()
+        }));
+        for name in stored.values().filter_map(|own| own.rule.basic_auth.as_ref()) {
+            self.secrets.extend(present.secrets.get(name).map(|own| (name.clone(), own.clone())));
+        }
+        let mut warnings = Vec::new();
+        for (name, service) in &mut self.services {
+            let mut rules = Rules::of(service.spec.options());
+            let released = rules.clone();
+            for (url, rule) in rules.0.iter_mut().filter(|(_, rule)| rule.restricts()) {
+                if let Some(last) = stored.get(url) {
+                    *rule = rule.restricted_like(&last.rule);
+                }
+            }
+            if rules != released && !present.services.contains_key(name) {
+                rules.store(&mut service.spec.engine);
+                warnings.push(format!(
+                    "service {name} gets its last access rules; deploy to change them"
+                ));
+            }
+        }
+        warnings
+    }
+
     /// Drops the routes that their service's rules exclude, and those whose address has a route with a rule.
+    /// A route that an operator has added stays, and inherits its service's restrictions.
     pub fn drop_unfit_routes(&mut self) {
         let services = self.services.iter();
         let rules =
             BTreeMap::from_iter(services.map(|(name, own)| (name, Rules::of(own.spec.options()))));
-        self.routes.retain(|_, route| {
-            rules.get(&route.service).is_none_or(|rules| rules.fits(&route.spec.key))
+        self.routes.retain(|_, Route { spec, service, is_from_file }| {
+            (!*is_from_file && !needs_rule(&spec.key))
+                || rules.get(service).is_none_or(|rules| rules.fits(&spec.key))
         });
-        let keys = self.active_routes().map(|route| route.spec.key.clone());
-        let ruled = BTreeSet::from_iter(keys.filter(needs_rule));
+        let is_ruled = |key: &RouteKey| needs_rule(key) && !inherits(key);
+        let keys = self.active_routes().map(|route| &route.spec.key);
+        let ruled = BTreeSet::from_iter(keys.filter(|key| is_ruled(key)).map(url));
         self.routes.retain(|_, Route { spec, .. }| {
-            needs_rule(&spec.key) || !ruled.contains(&with_rule(&spec.key))
+            is_ruled(&spec.key) || !ruled.contains(&url(&spec.key))
         });
     }
 }

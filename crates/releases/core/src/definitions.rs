@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::BASE64;
 use flocker_base::{Name, ServiceId, WallTime};
-use flocker_documents::{ApiError, ErrorCode};
-use flocker_gossip::map::typed::Typed;
-use flocker_gossip::map::{MAX_EDITED, MapView};
+use flocker_documents::ApiError;
+use flocker_gossip::map::MapView;
 use flocker_manifest::route;
 use flocker_model::{
     EngineKind, PlacementRules, ProjectSpec, RouteKey, RouteSpec, SecretName, SecretSpec,
@@ -16,16 +15,12 @@ use flocker_placement::instances::number_of;
 use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
+use flocker_protocol::definition_size::{check_service_size, check_size};
 use flocker_records::annotations::SECRET_GENERATION;
 use flocker_records::view::sites_of;
 use flocker_records::{lifecycle, projects, updates};
 use flocker_routes_core::sites::Sites;
 use serde::{Deserialize, Serialize};
-
-/// It leaves room for what later edits add to a record, such as a higher count of restarts.
-const MAX_RECORD_BYTES: usize = MAX_EDITED - 256;
-/// While an update waits, a service's progress holds its definition as JSON, which escapes can make much longer.
-const MAX_JSON_BYTES: usize = 56 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definitions {
@@ -269,27 +264,6 @@ impl Definitions {
     pub(super) fn check_sizes(&self) -> Result<(), ApiError> {
         check_size("project", &self.project.name, &self.project)?;
         self.volumes.values().try_for_each(|spec| check_size("volume", &spec.name, spec))?;
-        self.specs().try_for_each(|spec| {
-            check_size("service", &spec.name, spec)?;
-            if spec.options().depends_on.is_empty() {
-                return Ok(());
-            }
-            let size = serde_json::to_vec(spec).map_or(usize::MAX, |json| json.len());
-            check_limit("service", &spec.name, size, MAX_JSON_BYTES)
-        })
+        self.specs().try_for_each(check_service_size)
     }
-}
-
-fn check_size(kind: &str, name: &Name, record: &impl Typed) -> Result<(), ApiError> {
-    let size = record.fields().values().map(Vec::len).sum();
-    check_limit(kind, name, size, MAX_RECORD_BYTES)
-}
-
-fn check_limit(kind: &str, name: &Name, size: usize, limit: usize) -> Result<(), ApiError> {
-    if size <= limit {
-        return Ok(());
-    }
-    let text =
-        format!("the definition of {kind} {name} is too large: {size} bytes, of at most {limit}");
-    Err(ApiError::new(ErrorCode::BadManifest, text).hint("move large values into files"))
 }

@@ -3,11 +3,12 @@
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
+use flocker_manifest::route::rules::{inherits, needs_rule};
 use flocker_model::{ServiceSpec, VolumeSpec};
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::updates;
 
-use crate::definitions::{Definitions, essence};
+use crate::definitions::{Definitions, Route, essence};
 use crate::{Body, Release, origins, passes, rivals, whole};
 
 /// The current release, extended to undo its rivals.
@@ -54,7 +55,10 @@ impl Target {
         let mut strays: Vec<VolumeSpec> = Vec::new();
         for rival in rivals(all).filter_map(|rival| rival.body(view, project)) {
             let mut lost = rival.definitions;
-            lost.routes.retain(|_, route| route.is_from_file);
+            // A route that depends on a rule goes with the release that has that rule, whoever wrote it.
+            lost.routes.retain(|_, Route { spec, is_from_file, .. }| {
+                *is_from_file || needs_rule(&spec.key) && !inherits(&spec.key)
+            });
             body.replaced.extend(lost.fingerprints());
             body.removed.extend(lost.specs().map(|spec| living_id(view, spec.id)));
             for (name, volume) in lost.volumes {

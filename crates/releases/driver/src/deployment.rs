@@ -3,17 +3,18 @@
 
 use std::sync::Arc;
 
-use flocker_agent::context::Context;
 use flocker_agent::context::operation::Operation;
+use flocker_agent::context::{Context, edits};
 use flocker_agent::secrets;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_agent::volume::pending_edits::{self, Outcome};
 use flocker_api::{ApiError, DeployReply, ErrorCode, Removed};
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::{Amendment, Edit};
-use flocker_gossip::model::{RouteKey, ServiceSpec};
+use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::{self, Existing};
+use flocker_records::route_changes::{Authority, RouteChange};
 use flocker_records::saved_secrets;
 use flocker_routes::route_rules;
 
@@ -67,11 +68,15 @@ async fn apply(
     deployment: &Deployment,
 ) -> Result<(DeployReply, Vec<RuleChange>), ApiError> {
     let rules = &Rules::new();
-    let (plan, _) = services::plan_records(cx, deployment, rules, None)?;
+    let (plan, existing) = services::plan_records(cx, deployment, rules, None)?;
     let (secrets, mut changes) = secrets::deployed(cx, deployment)?;
     revisions::prepare(cx, deployment)?;
     // Secrets come before those who read them.
     secret_updates::of_deployment(cx, secrets, deployment, &plan.services).await.write(cx)?;
+    let reviewed = route_rules::review_standalone(&cx.map_view(), &plan, &existing);
+    edits::store(cx, reviewed.annotations).await?;
+    let replaced = route_rules::replaced(&plan, &existing);
+    let removals = Vec::from_iter(replaced.map(|route| Edit::DeleteRoute(route.key.clone())));
     changes.extend(plan.changes);
     let ruled = rules::rule_changes(cx, (deployment, rules), &plan.services);
     rules::store(cx, &ruled)?;
@@ -89,8 +94,7 @@ async fn apply(
         }
     }
     writer.write_services(&view, &plan.services).await?;
-    let replaced = view.routes().filter(|route| route_rules::is_removed(&changes, &route.spec));
-    writer.local.extend(replaced.map(|route| Edit::DeleteRoute(route.key.clone())));
+    writer.local.extend(removals);
     writer.local.extend(plan.routes.into_iter().map(Edit::PutRoute));
     writer.commit()?;
     let mut warnings = [plan.shortfalls, writer.warnings].concat();
@@ -115,8 +119,10 @@ pub async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiErro
 /// Forgets a service with its routes. Its volume stays.
 pub async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
     let (view, service) = (cx.map_view(), spec.name.clone());
-    let keys: Vec<RouteKey> =
-        view.routes().filter(|r| r.spec.service == spec.id).map(|r| r.spec.key.clone()).collect();
+    let own = view.routes().map(|route| &route.spec).filter(|route| route.service == spec.id);
+    let change = RouteChange { removed: own.collect(), ..RouteChange::new(Authority::Removal) };
+    let routes = change.removed.iter().map(|route| route.key.to_string()).collect();
+    edits::store(cx, change.review(&view).annotations).await?;
     let seen = view.service(&spec.id).map_or_else(|| spec.clone(), |s| s.written());
     let outcome = pending_edits::amend_service(cx, spec, Amendment::deletion(&seen)).await?;
     if let Outcome::Waits { number, why } = outcome {
@@ -129,7 +135,6 @@ pub async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiErro
         )));
     }
     forget_traces(cx, spec.id).await?;
-    let routes = keys.iter().map(RouteKey::to_string).collect();
     let volume = spec.volume_id().and_then(|id| view.volume(&id).map(|v| v.spec.name.clone()));
     Ok(Removed { service, routes, volume_kept: volume })
 }

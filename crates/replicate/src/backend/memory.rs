@@ -56,6 +56,7 @@ pub struct MemoryBackend {
     volumes: Mutex<BTreeMap<VolumeId, Memory>>,
     failures: Mutex<BTreeMap<Operation, u32>>,
     space: Mutex<Option<PoolSpace>>,
+    stamp: Mutex<String>,
 }
 
 impl MemoryBackend {
@@ -70,6 +71,7 @@ impl MemoryBackend {
             volumes: Mutex::default(),
             failures: Mutex::default(),
             space: Mutex::default(),
+            stamp: Mutex::default(),
         })
     }
 
@@ -514,6 +516,15 @@ impl Backend for MemoryBackend {
             memory.limit = bytes;
             Ok(())
         })
+    }
+
+    fn write_stamp(&self, stamp: &str) -> Result<()> {
+        stamp.clone_into(&mut locked(&self.stamp));
+        Ok(())
+    }
+
+    fn read_stamp(&self, _volume: VolumeId) -> Result<String> {
+        Ok(locked(&self.stamp).clone())
     }
 
     fn probe(&self) -> Result<()> {

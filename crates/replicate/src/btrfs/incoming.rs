@@ -224,7 +224,9 @@ impl Volume {
                 break partial.check_end(&buffer[used..held]).map_err(|why| self.bad(why))?;
             }
             if partial.at >= check_at {
-                check_at = partial.at + reserve::next_step(pool::space(&receiving)?, &receiving)?;
+                let size = reserve::pool_space(&receiving)?.total();
+                check_at =
+                    partial.at + reserve::next_step(pool::space(&receiving)?, size, &receiving)?;
             }
             (held, partial.at) = (held + read, partial.at + read as u64);
             behind.wrote(read);

@@ -65,6 +65,24 @@ pub(crate) fn is_there(folder: &Path, held: &File) -> Result<()> {
     Err(BackendError::io("use", folder, io::Error::other(gone)))
 }
 
+/// As [`crate::Backend::write_stamp`].
+pub(crate) fn write_stamp(folder: &Path, held: &File, stamp: &str) -> Result<()> {
+    is_there(folder, held)?;
+    let path = folder.join("stamp");
+    flocker_base::durable::write_plain(&path, stamp.as_bytes(), 0o600)
+        .map_err(|error| BackendError::io("write to", path, io::Error::other(error)))
+}
+
+/// As [`crate::Backend::read_stamp`].
+pub(crate) fn read_stamp(folder: &Path, held: &File) -> Result<String> {
+    is_there(folder, held)?;
+    let path = folder.join("stamp");
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| BackendError::io("read", path, error)),
+    }
+}
+
 /// Writes a few bytes to a file of a backend's folder and has them reach the disk.
 pub(crate) fn probe(folder: &Path, held: &File) -> Result<()> {
     is_there(folder, held)?;

@@ -48,8 +48,9 @@ fn of_disk(path: &Path) -> Result<(u64, u64)> {
 }
 
 /// How much an incoming stream may write before the pool is measured again. An error if the pool is too full.
-pub(crate) fn next_step(pool: PoolSpace, path: &Path) -> Result<u64> {
-    match pool.room_for_replicas() {
+/// A sparse pool has less space than its `size`, and must not fill the disk below it.
+pub(crate) fn next_step(pool: PoolSpace, size: u64, path: &Path) -> Result<u64> {
+    match pool.room_for_replicas().min(above_floor(pool.free_bytes, size)) {
         0 => Err(BackendError::Full { action: "write more to", path: path.to_owned() }),
         room => Ok((room / 16).clamp(STEP, MAX_STEP)),
     }
@@ -76,7 +77,7 @@ mod tests {
     fn an_incoming_stream_stops_at_the_reserve_of_a_small_pool() {
         let step = |free: u64| {
             let pool = PoolSpace { used_bytes: (640 - free) << 20, free_bytes: free << 20 };
-            next_step(pool, Path::new("/pool"))
+            next_step(pool, pool.total(), Path::new("/pool"))
         };
         assert_eq!(step(130).ok(), Some(STEP));
         assert!(matches!(step(128), Err(BackendError::Full { .. })));

@@ -196,9 +196,8 @@ impl Volume {
             };
             if unchecked == 0 {
                 unchecked = match self.pool.space() {
-                    Ok(pool) => {
-                        reserve::next_step(pool, self.root.as_ref()).map_err(Fault::Space)?
-                    }
+                    Ok(pool) => reserve::next_step(pool, pool.total(), self.root.as_ref())
+                        .map_err(Fault::Space)?,
                     // That is no reason to discard what has arrived.
                     Err(_unmeasured) => reserve::STEP,
                 };

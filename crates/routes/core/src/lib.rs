@@ -1,7 +1,8 @@
-//! The decisions about routes that need neither the map nor the proxy: who may have which host and path (`sites`),
-//! and which addresses a managed name has (`dns`). This crate must never depend on a runtime.
+//! The decisions about routes that need neither the map nor the proxy: who may have which host and path, and
+//! which rules are in force (`sites`); what a change does to those (`review`); and which addresses a managed name has (`dns`). This crate must never depend on a runtime.
 
 #![allow(missing_docs, reason = "this crate is internal")]
 
 pub mod dns;
+pub mod review;
 pub mod sites;

@@ -4,10 +4,24 @@
 use std::collections::BTreeMap;
 
 use flocker_base::{Name, ServiceId};
-use flocker_manifest::route::rules::{Address, Rule, Rules, is_extended};
+use flocker_manifest::route::rules::{Address, Rule, Rules, inherits, is_extended, needs_rule};
 use flocker_model::{ProjectSpec, RouteKey, RouteSpec, ServiceSpec};
+use serde::{Deserialize, Serialize};
 
-pub(crate) mod resolution;
+mod resolution;
+
+pub use resolution::{Closed, InForce, Target};
+
+/// The rule of an address, stored apart from its route and its service so that it outlives them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRule {
+    pub project: Option<Name>,
+    pub service: Name,
+    pub rule: Rule,
+}
+
+/// By URL.
+pub type StoredRules = BTreeMap<String, StoredRule>;
 
 /// An HTTP or HTTPS route.
 pub struct Entry<'a> {
@@ -16,6 +30,8 @@ pub struct Entry<'a> {
     pub project: Option<&'a Name>,
     /// `None` if the service's definition has none for it, and should.
     pub rule: Option<Rule>,
+    /// It has no rule of its own, and gets the restrictions of its service's other routes.
+    inherits: bool,
 }
 
 impl Entry<'_> {
@@ -37,7 +53,29 @@ impl Entry<'_> {
 /// The routes by host.
 pub struct Sites<'a> {
     hosts: BTreeMap<&'a str, Vec<Entry<'a>>>,
-    services: BTreeMap<ServiceId, (Option<&'a Name>, Rules)>,
+    services: BTreeMap<ServiceId, Service<'a>>,
+    stored: StoredRules,
+}
+
+struct Service<'a> {
+    name: &'a Name,
+    project: Option<&'a Name>,
+    rules: Rules,
+    /// It has rules, but this release cannot read them.
+    is_unreadable: bool,
+}
+
+impl Service<'_> {
+    /// The rule of one of its routes, and whether that inherits restrictions.
+    fn rule_of(&self, key: &RouteKey) -> (Option<Rule>, bool) {
+        match self.rules.get(key) {
+            Some(rule) => (Some(rule.clone()), false),
+            None if inherits(key) => ((!self.is_unreadable).then(Rule::default), true),
+            None if needs_rule(key) => (None, false),
+            // The route may be older than the first restriction on its host.
+            None => (Some(Rule::default()), !self.rules.fits(key)),
+        }
+    }
 }
 
 impl<'a> Sites<'a> {
@@ -51,22 +89,41 @@ impl<'a> Sites<'a> {
         for project in projects {
             owners.extend(project.services.values().map(|name| (name, &project.name)));
         }
-        let mut sites = Self { hosts: BTreeMap::new(), services: BTreeMap::new() };
+        let (hosts, stored) = Default::default();
+        let mut sites = Self { hosts, services: BTreeMap::new(), stored };
         for service in services {
-            let name = service.member.as_ref().map_or(&service.name, |member| &member.set);
-            let details = (owners.get(name).copied(), Rules::of(service.options()));
+            let unit = service.member.as_ref().map_or(&service.name, |member| &member.set);
+            let rules = Rules::of(service.options());
+            let details = Service {
+                name: &service.name,
+                project: owners.get(unit).copied(),
+                is_unreadable: rules.0.is_empty()
+                    && service.options().label(Rules::LABEL).is_some(),
+                rules,
+            };
             sites.services.insert(service.id, details);
         }
-        let unknown = (None, Rules::default());
         for spec in routes {
             let Some(address) = Address::of(&spec.key) else { continue };
-            let (project, rules) = sites.services.get(&spec.service).unwrap_or(&unknown);
-            let rule = rules.get(&spec.key).cloned();
-            let rule = rule.or_else(|| rules.fits(&spec.key).then(Rule::default));
-            let entry = Entry { address, spec, project: *project, rule };
+            let service = sites.services.get(&spec.service);
+            let (rule, inherits) = match service {
+                Some(service) => service.rule_of(&spec.key),
+                None => ((!needs_rule(&spec.key)).then(Rule::default), false),
+            };
+            let project = service.and_then(|service| service.project);
+            let entry = Entry { address, spec, project, rule, inherits };
             sites.hosts.entry(address.host).or_default().push(entry);
         }
         sites
+    }
+
+    #[must_use]
+    pub fn with_stored(self, stored: StoredRules) -> Self {
+        Self { stored, ..self }
+    }
+
+    pub const fn stored(&self) -> &StoredRules {
+        &self.stored
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Entry<'a>> {
@@ -74,16 +131,15 @@ impl<'a> Sites<'a> {
     }
 
     pub fn project_of(&self, service: ServiceId) -> Option<&'a Name> {
-        self.services.get(&service)?.0
+        self.services.get(&service)?.project
     }
 
-    /// The rules that do something, by route.
-    pub fn rules(&self) -> BTreeMap<String, Rule> {
-        let shown = |entry: &Entry<'_>| {
-            let rule = entry.rule.clone().filter(|rule| *rule != Rule::default())?;
-            Some((entry.address.to_string(), rule))
-        };
-        self.entries().filter_map(shown).collect()
+    pub fn name_of(&self, service: ServiceId) -> Option<&'a Name> {
+        Some(self.services.get(&service)?.name)
+    }
+
+    pub fn service_named(&self, name: &Name) -> Option<ServiceId> {
+        self.services.iter().find(|(_, service)| service.name == name).map(|(id, _)| *id)
     }
 
     pub fn on(&self, host: &str) -> &[Entry<'a>] {
@@ -112,11 +168,31 @@ impl<'a> Sites<'a> {
         // Earlier releases let two projects have the two schemes of a host.
         let is_plain = !is_extended(key) && present.iter().all(|own| !is_extended(&own.spec.key));
         let objector = match present {
-            [] => objector(above, project),
+            [] => objector(above.iter().collect(), project),
             _ if is_plain => None,
-            _ => objector(present, project),
+            _ => objector(self.strangers(present, address.host, project), project),
         };
         objector.or_else(|| self.shadowed(address, project)).map(Entry::refusal)
+    }
+
+    /// The routes that this project has not let onto a host. Those that it has do not keep it from returning.
+    fn strangers<'s>(
+        &self,
+        entries: &'s [Entry<'a>],
+        host: &str,
+        project: Option<&Name>,
+    ) -> Vec<&'s Entry<'a>> {
+        let own = self.stored.iter().filter(|(url, stored)| {
+            stored.project.as_ref() == project
+                && Address::of_url(url).is_some_and(|address| address.host == host)
+        });
+        let guests = Vec::from_iter(own.flat_map(|(_, stored)| &stored.rule.share_with));
+        let is_guest = |entry: &Entry<'_>| {
+            // A guest that has taken the whole host since is its owner now.
+            let has_taken_over = entry.is_root() && entry.address.host == host;
+            !has_taken_over && entry.project.is_some_and(|name| guests.contains(&name))
+        };
+        entries.iter().filter(|entry| !is_guest(entry)).collect()
     }
 
     /// A host of another project whose requests a wildcard would get, because it has only the other scheme.
@@ -125,7 +201,9 @@ impl<'a> Sites<'a> {
             wildcard.is_wildcard_of(host)
                 && entries.iter().all(|entry| entry.address.is_tls != wildcard.is_tls)
         });
-        below.map(|(_, entries)| entries).find_map(|entries| objector(entries, project))
+        let mut strangers =
+            below.map(|(_, entries)| self.strangers(entries, wildcard.host, project));
+        strangers.find_map(|entries| objector(entries, project))
     }
 }
 
@@ -135,10 +213,12 @@ fn roots<'s, 'a>(entries: &'s [Entry<'a>]) -> Vec<&'s Entry<'a>> {
 
 /// The route of an owner of a host that does not share it with this project. The owners are the projects that route
 /// the whole host, or else all that have a path on it.
-fn objector<'s, 'a>(entries: &'s [Entry<'a>], project: Option<&Name>) -> Option<&'s Entry<'a>> {
-    let mut owners = roots(entries);
-    if owners.is_empty() {
-        owners.extend(entries);
+fn objector<'s, 'a>(
+    mut owners: Vec<&'s Entry<'a>>,
+    project: Option<&Name>,
+) -> Option<&'s Entry<'a>> {
+    if owners.iter().any(|entry| entry.is_root()) {
+        owners.retain(|entry| entry.is_root());
     }
     let agrees = |owner: Option<&Name>| {
         owner == project

@@ -13,6 +13,8 @@ use flocker_base::{BootTime, Name, WallTime};
 use flocker_gossip::map::Edit;
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{SecretName, SecretSpec};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
 use client::RetryAfter;
@@ -42,6 +44,8 @@ const HEAD_START: Duration = Duration::from_secs(5 * 60);
 /// The first pause of the other nodes, whose failures count against the same limit.
 const DEPUTY_BACKOFF: Duration = Duration::from_secs(3600);
 const MAX_ORDERERS: u32 = 3;
+/// The most orders that a node has under way. One may wait half an hour for its DNS record.
+const MAX_ORDERS: usize = 4;
 /// The most failures that a node reports, and the characters of each reason.
 const MAX_REPORTED: usize = 20;
 const MAX_REASON: usize = 400;
@@ -58,6 +62,8 @@ struct Schedule {
     rank: u32,
     /// Since when each host has been without a certificate of the account's authority.
     missing: BTreeMap<String, BootTime>,
+    /// The hosts whose orders are under way.
+    ordering: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -70,6 +76,11 @@ struct Attempts {
 }
 
 impl Schedule {
+    /// Forgets all attempts. The orders that are under way go on.
+    fn reset(&mut self) {
+        *self = Self { ordering: std::mem::take(&mut self.ordering), ..Self::default() };
+    }
+
     /// Takes the hosts that are due now, and returns one to try. It counts as tried at once, so that an
     /// authority whose certificates are due on arrival is not asked in a loop.
     fn next(&mut self, account: WallTime, due: &[String], now: BootTime) -> Option<String> {
@@ -81,7 +92,15 @@ impl Schedule {
             let first = Attempts { next: now + SETTLE, earliest: now, count: 0, error: None };
             self.hosts.entry(host.clone()).or_insert(first);
         }
-        let mut ready = self.hosts.iter_mut().filter(|(_, attempts)| attempts.next <= now);
+        // A domain and its wildcard are validated through the same record.
+        let ordering = &self.ordering;
+        let is_free = |host: &str| {
+            let domain = host.trim_start_matches("*.");
+            ordering.len() < MAX_ORDERS
+                && ordering.iter().all(|own| own.trim_start_matches("*.") != domain)
+        };
+        let mut ready =
+            self.hosts.iter_mut().filter(|(host, attempts)| attempts.next <= now && is_free(host));
         // The first node may only be busy with a long list, so the others begin at its end.
         let (host, attempts) = if self.rank == 0 { ready.next() } else { ready.next_back() }?;
         let backoff = if self.rank == 0 { MIN_BACKOFF } else { DEPUTY_BACKOFF };
@@ -156,11 +175,18 @@ fn orderers(cx: &RouteContext) -> Vec<Name> {
 pub async fn run(cx: Arc<RouteContext>, stop: CancellationToken) -> Result<()> {
     let work = async {
         let mut schedule = Schedule::default();
+        let mut orders = FuturesUnordered::<BoxFuture<'_, (String, _)>>::new();
         loop {
             // One more step follows the account's removal, and forgets its failures.
             let had_account = schedule.account.is_some();
-            cx.next_round(POLL_INTERVAL, |view| had_account || records::has_account(view)).await;
-            Box::pin(step(&cx, &mut schedule)).await;
+            tokio::select! {
+                () = cx.next_round(POLL_INTERVAL, |view| had_account || records::has_account(view)) => {}
+                Some((host, outcome)) = orders.next() => conclude(&cx, &mut schedule, &host, outcome),
+            }
+            if let Some((account, host)) = next_order(&cx, &mut schedule) {
+                schedule.ordering.insert(host.clone());
+                orders.push(Box::pin(order(&cx, account, host)));
+            }
             *locked(&cx.ingress.acme_failures) = schedule.failures(cx.now());
         }
     };
@@ -168,17 +194,18 @@ pub async fn run(cx: Arc<RouteContext>, stop: CancellationToken) -> Result<()> {
     Ok(())
 }
 
-async fn step(cx: &RouteContext, schedule: &mut Schedule) {
+/// The host for which this node is to begin an order now.
+fn next_order(cx: &RouteContext, schedule: &mut Schedule) -> Option<(Arc<Account>, String)> {
     let account = locked(&cx.ingress.acme).account();
     let Some(account) = account else {
-        *schedule = Schedule::default();
-        return;
+        schedule.reset();
+        return None;
     };
     let order = orderers(cx);
     schedule.note_nodes(order.len(), cx.now());
     let Some((rank, _)) = (0..MAX_ORDERERS).zip(&order).find(|(_, node)| **node == cx.name) else {
-        *schedule = Schedule::default();
-        return;
+        schedule.reset();
+        return None;
     };
     let now = cx.clock.wall();
     let directory = &account.settings.directory;
@@ -196,21 +223,36 @@ async fn step(cx: &RouteContext, schedule: &mut Schedule) {
         }
     }
     due.extend(schedule.note_missing(rank, missing, cx.now()));
-    let Some(host) = schedule.next(account.enabled, &due, cx.now()) else { return };
+    let host = schedule.next(account.enabled, &due, cx.now())?;
+    Some((account, host))
+}
+
+/// The outcome is `None` if the settings have changed meanwhile.
+async fn order(
+    cx: &RouteContext,
+    account: Arc<Account>,
+    host: String,
+) -> (String, Option<Result<()>>) {
     // An order may wait long for a DNS record, and must not keep corrected settings waiting.
     let mut changes = cx.local_changes();
     let changed = changes.wait_for(|| {
         let current = locked(&cx.ingress.acme).account();
         current.is_none_or(|current| current.dns != account.dns).then_some(())
     });
-    let error = tokio::select! {
-        outcome = obtain(cx, &account, &host) => outcome.err(),
-        () = changed => return,
+    let outcome = tokio::select! {
+        outcome = obtain(cx, &account, &host) => Some(outcome),
+        () = changed => None,
     };
+    (host, outcome)
+}
+
+fn conclude(cx: &RouteContext, schedule: &mut Schedule, host: &str, outcome: Option<Result<()>>) {
+    schedule.ordering.remove(host);
+    let Some(error) = outcome.map(Result::err) else { return };
     if let Some(error) = &error {
         let pause = RetryAfter::pause(error, cx.clock.wall()).unwrap_or_default();
-        // A slow failure outlasts its back-off, and would keep the other hosts from their turn.
-        schedule.postpone(&host, pause.max(MIN_BACKOFF), cx.now());
+        // A slow failure outlasts its back-off.
+        schedule.postpone(host, pause.max(MIN_BACKOFF), cx.now());
     }
     let error = error.map(|it| it.to_string().chars().take(MAX_REASON).collect::<String>());
     let (kind, text) = match &error {
@@ -218,8 +260,8 @@ async fn step(cx: &RouteContext, schedule: &mut Schedule) {
         Some(why) => ("certificate.failed", format!("no certificate for {host}: {why}")),
     };
     tracing::info!("{text}");
-    cx.events.add(cx.clock.wall(), kind, &host, text);
-    schedule.record(&host, error);
+    cx.events.add(cx.clock.wall(), kind, host, text);
+    schedule.record(host, error);
 }
 
 async fn obtain(cx: &RouteContext, account: &Account, host: &str) -> Result<()> {
@@ -298,6 +340,14 @@ mod tests {
         let again = WallTime::from_millis(2);
         assert_eq!(schedule.next(again, &due, at(5)), None);
         assert_eq!(schedule.next(again, &due, at(8)).as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn an_order_under_way_delays_only_the_wildcard_of_its_host() {
+        let (mut schedule, due) = (Schedule::default(), ["*.a", "a", "b"].map(str::to_owned));
+        schedule.ordering.insert("a".to_owned());
+        let tried = (0..10).filter_map(|now| schedule.next(ACCOUNT, &due, at(now)));
+        assert_eq!(Vec::from_iter(tried), ["b"]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `requests`, `route_rules` | `flocker route`, and the checks of new routes |
 //! | `state`, `table` | keep the proxy's table up to date |
+//! | `maintenance` | `flocker maintenance`, and its pages |
 //! | `ports` | listens on the ports that routes and projects need |
 //! | `acme` | `flocker https`, and orders of certificates |
 //! | `dns`, `annotations` | `flocker dns`, and its records |
@@ -17,6 +18,7 @@ pub mod conflicts;
 pub mod context;
 pub mod diagnosis;
 pub mod dns;
+pub mod maintenance;
 pub mod ports;
 pub mod requests;
 pub mod route_rules;

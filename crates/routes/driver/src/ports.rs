@@ -100,9 +100,7 @@ pub async fn run(
 fn wanted(view: &MapView, tls: u16) -> (BTreeMap<u16, Use>, BTreeMap<u16, &'static str>) {
     let (mut wanted, mut contested) = (BTreeMap::new(), BTreeMap::new());
     let keys = || view.routes().map(|route| &route.spec.key);
-    if keys().any(|key| matches!(key, RouteKey::TlsName(_)))
-        || records::hosts(view).next().is_some()
-    {
+    if keys().any(|key| matches!(key, RouteKey::TlsName(_))) || !records::hosts(view).is_empty() {
         wanted.insert(tls, Use::Tls);
     }
     for key in keys() {

@@ -1,6 +1,8 @@
 //! `route add` and `route rm`: routes that are edited outside a deployment.
 
 use flocker_agent::context::Context;
+use flocker_agent::context::capabilities::{Capability, require};
+use flocker_agent::context::error::of_map;
 use flocker_agent::context::lookup::{find_service, require_member};
 use flocker_agent::secrets;
 use flocker_api::{ApiError, ChangeKind, ErrorCode, RouteChanged, RouteRequest};
@@ -8,6 +10,8 @@ use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec, Transport};
 use flocker_manifest::route;
 use flocker_manifest::route::rules::{self, Address, Rule, Rules};
+use flocker_records::annotations::ROUTE_RULE;
+use flocker_records::route_changes::{Authority, RouteChange};
 use flocker_records::view::{networks_of, sites_of};
 
 use crate::route_rules;
@@ -22,7 +26,7 @@ pub fn handle(cx: &Context, request: RouteRequest) -> Result<RouteChanged, ApiEr
             let target = find_service(cx, &service)?;
             let key = key_for(cx, key, &target, certificate.is_some())?;
             let spec = RouteSpec { key, service: target.id, certificate, told };
-            let change = add(cx, spec, replace)?;
+            let change = add(cx, &spec, replace)?;
             Ok(RouteChanged { route, service: Some(service), change })
         }
         RouteRequest::Remove { route } => remove(cx, &route),
@@ -33,6 +37,13 @@ fn parse(text: &str) -> Result<RouteKey, ApiError> {
     route::parse(text).map_err(|it| ApiError::new(ErrorCode::Usage, it.to_string()).hint(it.hint))
 }
 
+/// The route that has this key's URL.
+fn existing<'a>(view: &'a MapView, key: &RouteKey) -> Option<&'a RouteSpec> {
+    let plain = route::parse(&rules::url(key)).unwrap_or_else(|_| key.clone());
+    let keys = [rules::with_rule(&plain), rules::inheriting(&plain), plain];
+    keys.iter().find_map(|key| view.route(key)).map(|route| &route.spec)
+}
+
 /// The key under which a service can have a route. Rules come only from its deployment.
 fn key_for(
     cx: &Context,
@@ -40,32 +51,59 @@ fn key_for(
     service: &ServiceSpec,
     has_certificate: bool,
 ) -> Result<RouteKey, ApiError> {
-    let (all, name, url) = (Rules::of(service.options()), &service.name, rules::url(&key));
-    let (view, ruled) = (cx.map_view(), rules::with_rule(&key));
+    let all = Rules::of(service.options());
+    let view = cx.map_view();
+    let url = rules::url(&key);
     let rule = all.get(&key);
+    let is_restricted = all.restricted().next().is_some();
     let needs_certificate = Address::of(&key).is_some_and(|at| {
-        at.is_tls && (rule.is_some_and(Rule::reads_requests) || !at.path.is_empty())
+        at.is_tls && (rule.map_or(is_restricted, Rule::reads_requests) || !at.path.is_empty())
     });
     if needs_certificate && !has_certificate {
         let text = format!("{url} needs a certificate for its path or its rules");
         return Err(ApiError::new(ErrorCode::Usage, text).hint("add --certificate NAME"));
     }
-    let (key, other) = if rule.is_some() { (ruled, key) } else { (key, ruled) };
+    let refusal = |why: &str| {
+        let text = format!("cannot route {url} to {} here: {why}", service.name);
+        ApiError::new(ErrorCode::Usage, text)
+            .hint("add it to the service's 'x-flocker.routes', and deploy")
+    };
+    let present = existing(&view, &key);
+    let has_rule = |key: &RouteKey| rules::needs_rule(key) && !rules::inherits(key);
+    if present.is_some_and(|old| has_rule(&old.key) != rule.is_some()) {
+        return Err(refusal("it exists with other rules"));
+    }
+    let key = match present.filter(|old| old.service == service.id) {
+        Some(old) => old.key.clone(),
+        None if rule.is_some() => rules::with_rule(&key),
+        None if !is_restricted => key,
+        None if Address::of(&key).is_none() => {
+            return Err(refusal("it would bypass the service's access rules"));
+        }
+        None => {
+            require(cx, Capability::StoredRouteRules)?;
+            rules::inheriting(&key)
+        }
+    };
     if rules::is_extended(&key) {
         route_rules::require_support(cx)?;
     }
-    let why = if other != key && view.route(&other).is_some() {
-        "it exists with other rules"
-    } else if rule.is_none() && all.restricted().next().is_some() {
-        "it would bypass the service's access rules"
-    } else {
-        return Ok(key);
-    };
-    Err(ApiError::new(ErrorCode::Usage, format!("cannot route {url} to {name} here: {why}"))
-        .hint("add it to the service's 'x-flocker.routes', and deploy"))
+    Ok(key)
 }
 
-fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiError> {
+/// Writes a route command's change, together with the rules that outlive routes.
+fn write(cx: &Context, view: &MapView, change: &RouteChange<'_>) -> Result<(), ApiError> {
+    let is_rewritten = |old: &RouteSpec| change.written.iter().any(|new| new.key == old.key);
+    let removed = change.removed.iter().filter(|old| !is_rewritten(old));
+    let mut edits = Vec::from_iter(removed.map(|old| Edit::DeleteRoute(old.key.clone())));
+    edits.extend(change.written.iter().map(|new| Edit::PutRoute((*new).clone())));
+    let annotations = change.review(view).annotations;
+    cx.map.edit_annotated(&edits, &annotations).map_err(|error| of_map(&error))?;
+    cx.refresh_routes();
+    Ok(())
+}
+
+fn add(cx: &Context, new: &RouteSpec, replace: bool) -> Result<ChangeKind, ApiError> {
     let (view, key) = (cx.map_view(), &new.key);
     let usage = |text: String, hint: &str| Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
     match &new.certificate {
@@ -94,10 +132,11 @@ fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiErr
         return Err(ApiError::new(ErrorCode::Busy, text).hint("use another port for the route"));
     }
     let sites = sites_of(&view);
-    route_rules::check(&sites, &sites, &new)?;
-    let change = match view.route(key).map(|it| &it.spec) {
+    route_rules::check(&sites, &sites, new)?;
+    let present = existing(&view, key);
+    let kind = match present {
         None => ChangeKind::Created,
-        Some(there) if *there == new => return Ok(ChangeKind::Unchanged),
+        Some(there) if there == new => return Ok(ChangeKind::Unchanged),
         Some(there) if there.service != new.service && !replace => {
             let of = view.service(&there.service).map(|it| it.spec.name.to_string());
             let of = of.as_deref().unwrap_or("a removed service");
@@ -106,9 +145,13 @@ fn add(cx: &Context, new: RouteSpec, replace: bool) -> Result<ChangeKind, ApiErr
         }
         Some(_) => ChangeKind::Changed,
     };
-    secrets::write(cx, vec![Edit::PutRoute(new)])?;
-    cx.refresh_routes();
-    Ok(change)
+    let change = RouteChange {
+        written: vec![new],
+        removed: Vec::from_iter(present),
+        ..RouteChange::new(Authority::RouteCommand { removed: None })
+    };
+    write(cx, &view, &change)?;
+    Ok(kind)
 }
 
 /// The service that publishes a route's port.
@@ -118,28 +161,50 @@ fn publisher<'a>(view: &'a MapView, key: &RouteKey) -> Option<&'a ServiceSpec> {
     tcp.find(|(.., port)| port.ports().contains(&number)).map(|(_, service, _)| service)
 }
 
+/// Removes a route, or the restriction of a path that has none.
 fn remove(cx: &Context, text: &str) -> Result<RouteChanged, ApiError> {
-    let (view, key) = (cx.map_view(), parse(text)?);
-    let there =
-        view.route(&key).or_else(|| view.route(&rules::with_rule(&key))).ok_or_else(|| {
-            let hint = match publisher(&view, &key) {
-                Some(it) => {
-                    format!("{} publishes the port: remove it from 'ports' and deploy", it.name)
-                }
-                None => "list them: flocker route ls".to_owned(),
-            };
-            ApiError::not_found(format!("there is no route {key}")).hint(hint)
-        })?;
-    let service = view.service(&there.spec.service).map(|it| it.spec.name.clone());
-    let (route, sites) = (rules::url(&key), sites_of(&view));
-    if sites.rules().get(&route).is_some_and(Rule::restricts)
-        && let Some(other) = Address::of(&key).and_then(|at| sites.fallback(at, there.spec.service))
-    {
-        let text = format!("without {route}, {other} would serve what it restricts");
-        return Err(ApiError::new(ErrorCode::Busy, text)
-            .hint(format!("remove it from the file and deploy, or remove {other} first")));
+    let view = cx.map_view();
+    let key = parse(text)?;
+    let route = rules::url(&key);
+    let present = existing(&view, &key);
+    let stored = ROUTE_RULE.get(&view, &route);
+    if present.is_none() && stored.is_ok_and(|own| own.is_none_or(|own| !own.rule.restricts())) {
+        let hint = match publisher(&view, &key) {
+            Some(it) => {
+                format!("{} publishes the port: remove it from 'ports' and deploy", it.name)
+            }
+            None => "list them: flocker route ls".to_owned(),
+        };
+        return Err(ApiError::not_found(format!("there is no route {key}")).hint(hint));
     }
-    secrets::write(cx, vec![Edit::DeleteRoute(there.spec.key.clone())])?;
-    cx.refresh_routes();
+    let sites = sites_of(&view);
+    let address = Address::of(&key);
+    let in_force = sites.in_force();
+    let service = present.map(|own| own.service);
+    let service = service.or_else(|| Some(in_force.0.get(&address?)?.service));
+    let service = service.and_then(|id| view.service(&id)).map(|own| &own.spec);
+    if let Some((service, address)) = service.zip(address) {
+        // The rule is in the service's definition, so it would stay in force without this route.
+        let is_deployed =
+            Rules::of(service.options()).restricted().any(|own| own.path == address.path);
+        if is_deployed
+            && sites.rules().get(&route).is_some_and(Rule::restricts)
+            && let Some(other) = sites.fallback(address, service.id)
+        {
+            let text = format!("without {route}, {other} would serve what it restricts");
+            return Err(ApiError::new(ErrorCode::Busy, text)
+                .hint(format!("remove it from the file and deploy, or remove {other} first")));
+        }
+    }
+    let change = RouteChange {
+        removed: Vec::from_iter(present),
+        ..RouteChange::new(Authority::RouteCommand { removed: Some(route.clone()) })
+    };
+    if present.is_none() {
+        // The review does not see a stored rule that cannot be read.
+        cx.map.edit_annotated(&[], &[ROUTE_RULE.remove(&route)]).map_err(|error| of_map(&error))?;
+    }
+    write(cx, &view, &change)?;
+    let service = service.map(|own| own.name.clone());
     Ok(RouteChanged { route, service, change: ChangeKind::Removed })
 }

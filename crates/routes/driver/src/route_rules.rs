@@ -6,18 +6,25 @@ use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_api::{ApiError, Change, ChangeKind, ChangedRecord, ErrorCode};
 use flocker_base::Name;
+use flocker_gossip::map::MapView;
 use flocker_gossip::membership::Liveness;
-use flocker_gossip::model::{NetworkMode, ProjectSpec, RouteSpec, ServiceSpec, Transport};
-use flocker_manifest::route::rules::{Address, Rules, is_extended, url};
+use flocker_gossip::model::{
+    NetworkMode, ProjectSpec, RouteKey, RouteSpec, ServiceSpec, Transport,
+};
+use flocker_manifest::route::rules::{Address, Rules, inherits, is_extended, needs_rule, url};
 use flocker_plan::deploy::{Existing, Plan};
+use flocker_records::annotations::ROUTE_RULE;
+use flocker_records::route_changes::{Authority, Reviewed, RouteChange};
 use flocker_routes_core::sites::Sites;
 
-/// Refuses a plan's routes, or adds the removal of those that they replace, and warnings.
+/// Refuses a plan's routes, or adds the removal of those that they replace, and warnings. `is_added` tells the routes
+/// that an operator has added, which stay when their host gets a restriction.
 pub fn admit(
     cx: &Context,
     plan: &mut Plan,
     existing: &Existing,
     project: Option<&ProjectSpec>,
+    is_added: &dyn Fn(&RouteKey) -> bool,
 ) -> Result<(), ApiError> {
     let changes_rules = plan.services.iter().any(|new| {
         let old = existing.services.get(&new.name);
@@ -27,27 +34,27 @@ pub fn admit(
     if changes_rules || plan.routes.iter().any(|route| is_extended(&route.key)) {
         plan.shortfalls.extend(require_support(cx)?);
     }
-    let named = |record| {
-        let changes = plan.changes.iter().filter(|change| change.record == record);
-        BTreeSet::from_iter(changes.map(|change| change.name.clone()))
-    };
-    let (names, keys) = (named(ChangedRecord::Service), named(ChangedRecord::Route));
+    let names = named(plan, ChangedRecord::Service);
+    let keys = named(plan, ChangedRecord::Route);
     let services = || existing.services.values().chain(&plan.services);
     let deployed = services().filter(|service| names.contains(service.name.as_str()));
     let deployed =
         BTreeMap::from_iter(deployed.map(|own| (own.id, (own, Rules::of(own.options())))));
     let mut routes = existing.routes.clone();
     routes.extend(plan.routes.iter().map(|route| (route.key.clone(), route.clone())));
-    let is_in_file = |route: &&RouteSpec| keys.contains(&route.key.to_string());
+    let is_in_file =
+        |route: &&RouteSpec| !inherits(&route.key) && keys.contains(&route.key.to_string());
     let urls = BTreeSet::from_iter(routes.values().filter(is_in_file).map(|own| url(&own.key)));
     let (replaced, kept): (Vec<_>, Vec<_>) = routes.values().partition(|route| {
         let fits = deployed.get(&route.service).is_none_or(|(_, rules)| rules.fits(&route.key));
-        !is_in_file(route) && (!fits || urls.contains(&url(&route.key)))
+        let stays = fits || (!needs_rule(&route.key) && is_added(&route.key));
+        !is_in_file(route) && (!stays || urls.contains(&url(&route.key)))
     });
 
     let view = cx.map_view();
     let projects = || view.projects().map(|listed| &listed.spec).chain(project);
-    let before = Sites::new(&mut existing.routes.values(), &mut services(), &mut projects());
+    let before = Sites::new(&mut existing.routes.values(), &mut services(), &mut projects())
+        .with_stored(ROUTE_RULE.all(&view).collect());
     let after = Sites::new(&mut kept.iter().copied(), &mut services(), &mut projects());
     for route in routes.values().filter(is_in_file) {
         if deployed.get(&route.service).is_some_and(|(_, rules)| !rules.fits(&route.key)) {
@@ -58,14 +65,71 @@ pub fn admit(
         check(&before, &after, route)?;
     }
     for (service, rules) in deployed.values() {
-        plan.shortfalls.extend(bypasses(service, rules, &kept, project, &cx.http_ports()));
+        check_forward_auth(cx, &after, rules)?;
+        let open = kept.iter().copied().filter(|route| !inherits(&route.key));
+        let open = Vec::from_iter(open);
+        plan.shortfalls.extend(bypasses(service, rules, &open, project, &cx.http_ports()));
     }
+    // An added route that the file takes over keeps its name.
+    let replaced =
+        Vec::from_iter(replaced.iter().filter(|own| !keys.contains(&own.key.to_string())));
     plan.changes.extend(replaced.iter().map(|route| Change {
         record: ChangedRecord::Route,
         name: route.key.to_string(),
         change: ChangeKind::Removed,
     }));
     Ok(())
+}
+
+/// The names of the records of this kind that a plan deploys, changed or not.
+fn named(plan: &Plan, record: ChangedRecord) -> BTreeSet<String> {
+    let changes = plan.changes.iter();
+    let own = changes.filter(|own| own.record == record && own.change != ChangeKind::Removed);
+    own.map(|change| change.name.clone()).collect()
+}
+
+/// Refuses rules that ask a service which does not exist, or which a node cannot ask.
+fn check_forward_auth(cx: &Context, sites: &Sites<'_>, rules: &Rules) -> Result<(), ApiError> {
+    for (url, rule) in &rules.0 {
+        let Some(service) = rule.forward_auth.as_ref().map(|own| &own.service) else { continue };
+        capabilities::require(cx, Capability::StoredRouteRules)?;
+        if sites.service_named(service).is_none() {
+            let text = format!(
+                "the 'forward-auth' of {url} names service {service}, which does not exist"
+            );
+            return Err(ApiError::new(ErrorCode::BadManifest, text).hint(
+                "deploy it first; 'flocker service ls' has the names of other projects' services",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The existing routes that an admitted plan removes, or writes under another key.
+pub fn replaced<'a>(plan: &'a Plan, existing: &'a Existing) -> impl Iterator<Item = &'a RouteSpec> {
+    existing.routes.values().filter(|old| {
+        let replaces = |new: &RouteSpec| new.key != old.key && url(&new.key) == url(&old.key);
+        is_removed(&plan.changes, old) || plan.routes.iter().any(replaces)
+    })
+}
+
+/// Reviews the admitted plan of a deployment without a project.
+pub fn review_standalone(view: &MapView, plan: &Plan, existing: &Existing) -> Reviewed {
+    let names = named(plan, ChangedRecord::Service);
+    let services = existing.services.values().chain(&plan.services);
+    let services = Vec::from_iter(services.filter(|own| names.contains(own.name.as_str())));
+    let urls = named(plan, ChangedRecord::Route);
+    let authority = Authority::Deployment {
+        services: services.iter().map(|own| own.name.clone()).collect(),
+        urls: urls.iter().map(|name| name.trim_end_matches('/').to_owned()).collect(),
+    };
+    let change = RouteChange {
+        services,
+        written: plan.routes.iter().collect(),
+        removed: replaced(plan, existing).collect(),
+        ..RouteChange::new(authority)
+    };
+    change.review(view)
 }
 
 /// Whether [`admit`] has planned the removal of this route.

@@ -17,6 +17,7 @@ use flocker_records::view::{networks_of, sites_of};
 use flocker_routes_core::sites::Sites;
 
 use crate::acme::records::Acme;
+use crate::maintenance;
 use crate::table::certificates::Certificates;
 use crate::table::rules::Problems;
 use crate::table::{Known, primaries, route_table, rules};
@@ -67,9 +68,11 @@ impl Routes for Ingress {
         };
         let mut sites = sites_of(&view);
         let unshared = sites.drop_unshared();
+        let dormant = maintenance::dormant_routes(&view);
+        let shared = view.routes().map(|r| &r.spec).filter(|own| !unshared.contains_key(&own.key));
         let mut table = route_table(
             cx.me,
-            view.routes().map(|r| &r.spec).filter(|route| !unshared.contains_key(&route.key)),
+            shared.chain(&dormant),
             view.services().map(|s| &s.spec),
             known,
             |volume| cx.volumes.masters.of(volume),
@@ -86,6 +89,8 @@ impl Routes for Ingress {
         let acme_hosts = acme.apply(&mut table);
         let mut routes = self
             .apply_rules(&view, (&sites, &unshared), &mut table, &|| cx.certificate.sealing_key());
+        maintenance::apply(&view, &sites, &dormant, &mut table, &mut routes);
+        cx.proxy.set_outage_pages(maintenance::outage_pages(&view, &sites));
         locked(&cx.network.primaries)
             .iter()
             .for_each(|primary| primaries::apply(primary, &mut table, &mut routes));

@@ -51,7 +51,7 @@ async fn only_a_deployment_lifts_a_restriction_and_no_rule_is_an_update() {
         told: None,
         replace: true,
     };
-    for request in [RouteRequest::Remove { route: "http://a.x/admin".into() }, add("http://b.x")] {
+    for request in [RouteRequest::Remove { route: "http://a.x/admin".into() }, add("tcp://:7000")] {
         node.api.route(request).await.unwrap_err();
     }
     node.api.route(RouteRequest::Remove { route: "http://a.x".into() }).await.unwrap();

@@ -43,7 +43,7 @@ async fn no_subset_of_a_deployments_records_opens_a_restricted_address() {
     cluster.up(FILE).await;
     let (view, new) = (cluster.nodes[0].cx.map_view(), cluster.nodes[0].service("web"));
     assert!(view.routes().all(|route| needs_rule(&route.key)), "an older node would serve one");
-    assert_eq!(hosts(&view), [("*.x", false), ("a.x", false), ("b.x", false)].into());
+    assert_eq!(hosts(&view), ["*.x", "a.x", "b.x"].map(|host| (host.to_owned(), false)).into());
     let mut old = new.clone();
     Rules::default().store(&mut old.engine);
     for service in [None, Some(&old), Some(&new)] {

@@ -72,6 +72,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/https", "Manage automatic HTTPS", Some(request::<HttpsRequest>), Reply::Json(reply::<HttpsStatus>)),
     ("POST", "/v1/https/account", "Enable HTTPS with a DNS challenge or an account binding", Some(request::<https::HttpsAccount>), Reply::Json(reply::<HttpsStatus>)),
     ("POST", "/v1/dns", "Manage the names whose records follow health", Some(request::<dns::DnsRequest>), Reply::Json(reply::<dns::DnsStatus>)),
+    ("POST", "/v1/maintenance", "Switch a project's maintenance page on or off", Some(request::<maintenance::MaintenanceRequest>), Reply::Json(reply::<maintenance::MaintenanceStatus>)),
     ("POST", "/v1/routes", "Add or remove a route", Some(request::<RouteRequest>), Reply::Json(reply::<RouteChanged>)),
     ("POST", "/v1/moves", "Move a service", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),
     ("POST", "/v1/moves/forced", "Move a service, cutting unfinished work", Some(request::<MoveRequest>), Reply::Lines(reply::<MoveEvent>)),

@@ -1,17 +1,20 @@
 //! Plans a restore against the present map, and refuses one that cannot give what was asked for.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flocker_agent::context::Context;
 use flocker_agent::service::gate;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_manifest::Deployment;
+use flocker_manifest::route::rules::url;
 use flocker_plan::deploy::project::unit;
 use flocker_protocol::backup::{Action, Restore, RestoredItem};
 use flocker_records::annotations::BACKUP_RESTORE;
 use flocker_records::groups;
 use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::{replacement, rules};
+use flocker_routes_core::sites::StoredRule;
 
 use super::{Task, release};
 use crate::definitions;
@@ -70,6 +73,17 @@ pub(super) fn make_plan(cx: &ReleaseContext, task: &Task) -> Result<Plan, ApiErr
             plan.records.receivers.push(receiver.clone());
         }
     }
+    // A project that the cluster knows has its present restrictions, and none that were lifted since.
+    let is_new = |stored: &StoredRule| {
+        let known =
+            || current.project_specs().any(|own| Some(&own.name) == stored.project.as_ref());
+        !known() && current.service_specs().all(|own| own.name != stored.service)
+    };
+    let taken = BTreeSet::from_iter(current.routes.iter().map(|route| url(&route.key)));
+    plan.records.route_rules = saved.route_rules.clone();
+    plan.records.route_rules.retain(|url, stored| {
+        is_new(stored) && !taken.contains(url) && !current.route_rules.contains_key(url)
+    });
     if let Some(range) =
         saved.network_range.as_ref().filter(|_| saved.network_range != current.network_range)
     {

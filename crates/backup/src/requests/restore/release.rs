@@ -15,8 +15,9 @@ use flocker_gossip::model::{
     RevisionSnapshot, RouteSpec, SecretName, SecretSpec, ServiceProgress, Update,
 };
 use flocker_protocol::backup::Action;
-use flocker_records::annotations::BACKUP_RESTORE;
+use flocker_records::annotations::{BACKUP_RESTORE, ROUTE_RULE};
 use flocker_records::restores;
+use flocker_records::route_changes::{Authority, RouteChange};
 use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::{late_members, projects, replacement, secret_updates};
 use flocker_releases_core::definitions::Service;
@@ -36,6 +37,8 @@ pub(super) async fn write(
     let plan = checks::make_plan(cx, task)?;
     let view = cx.map_view();
     plan.volumes.iter().try_for_each(|volume| data::create_volume(cx, volume))?;
+    let rules = plan.records.route_rules.iter().map(|(url, stored)| ROUTE_RULE.set(url, stored));
+    edits::store(cx, rules.collect()).await?;
     for project in &plan.records.projects {
         if view.project(&project.spec.name).is_none() {
             // This claims its names.
@@ -160,7 +163,14 @@ async fn write_unowned(cx: &Arc<Context>, records: &Definitions) -> Result<Vec<S
         .filter_map(|new| Some((&view.service(&new.spec.id)?.spec, &new.spec)))
         .collect();
     secret_updates::prepare(cx, sealed, existing).await.write(cx)?;
-    let (mut edits, mut warnings) = (Vec::new(), Vec::new());
+    let change = RouteChange {
+        services: services.iter().map(|service| &service.spec).collect(),
+        written: routes.iter().collect(),
+        ..RouteChange::new(Authority::GoingBack)
+    };
+    let reviewed = change.review(&view);
+    edits::store(cx, reviewed.annotations).await?;
+    let (mut edits, mut warnings) = (Vec::new(), reviewed.warnings);
     for SavedService { spec, rules, updates } in &services {
         match view.service(&spec.id) {
             None => edits.push(Edit::PutService(spec.clone())),

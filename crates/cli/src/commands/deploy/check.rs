@@ -9,6 +9,7 @@ use flocker_manifest::project::Storage;
 use flocker_manifest::route::rules::{self, Rules};
 use flocker_manifest::{Deployment, ServiceDraft};
 use flocker_model::{Endpoints, SecretName};
+use flocker_protocol::definition_size::check_draft_size;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::Context;
@@ -41,6 +42,9 @@ pub(super) fn show(
 ) -> Result<(), Ended> {
     #[cfg(target_os = "linux")]
     check_password_files(&deployment)?;
+    if project.is_some() {
+        deployment.services.iter().try_for_each(check_draft_size)?;
+    }
     let secrets = deployment.secrets.drain(..).map(|secret| secret.name).collect();
     let resolved = Resolved { project, deployment, storage, secrets, endpoints, builds };
     if context.json() {

@@ -5,17 +5,28 @@ use std::net::IpAddr;
 use flocker_model::{RouteKey, SecretName};
 
 use crate::error::Problem;
-use crate::keys::ROUTE;
+use crate::keys::{FORWARD_AUTH, ROUTE};
 use crate::loader::diagnostics::Log;
 use crate::loader::name_of;
 use crate::loader::section::{self, Section};
-use crate::route::rules::{Address, Redirect, Rule};
+use crate::route::rules::{Address, ForwardAuth, Redirect, Rule};
 use crate::yaml::Node;
 use crate::{read, route};
 
 /// The most networks or projects in one list.
 const MAX_ITEMS: usize = 256;
 const MAX_LOCATION_BYTES: usize = 1024;
+/// Headers that describe the message or its way, and not its user.
+const RESERVED_HEADERS: [&str; 8] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+    "x-forwarded-for",
+];
 const STATUSES: [(&str, u16); 5] =
     [("301", 301), ("302", 302), ("303", 303), ("307", 307), ("308", 308)];
 
@@ -42,6 +53,7 @@ pub(super) fn read(item: Node, path: &str, log: &mut Log) -> Option<(RouteKey, R
         allow: fields.value("allow", log, networks).unwrap_or_default(),
         trusted_proxies: fields.value("trusted-proxies", log, networks).unwrap_or_default(),
         share_with: fields.value("share-with", log, projects).unwrap_or_default(),
+        forward_auth: forward_auth(&mut fields, log),
     };
     fields.finish_own(&ROUTE, log);
     let key = key?;
@@ -90,6 +102,48 @@ fn redirect(fields: &mut Section, log: &mut Log) -> Option<Redirect> {
         }
         Ok(Redirect { to: to.to_owned(), status, keep_path })
     })
+}
+
+fn forward_auth(route: &mut Section, log: &mut Log) -> Option<ForwardAuth> {
+    if route.peek("forward-auth").is_some_and(section::is_empty) {
+        let path = route.at("forward-auth");
+        log.refuse(route.line, &path, "it needs a 'service'", "name one, or remove the key");
+    }
+    let entry = route.take("forward-auth")?;
+    let node = section::long_form(entry.value, "service");
+    let mut fields = Section::open(node, &route.at("forward-auth"), log);
+    let service = fields.value("service", log, |node, path| {
+        name_of(read::text(node, path)?)
+            .ok_or_else(|| section::invalid(node, path, "the name of a service", "authelia"))
+    });
+    let path = fields.value("path", log, |node, path| {
+        let text = read::text(node, path)?;
+        let is_valid =
+            text.starts_with('/') && is_location(text) && !text.contains(['#', '<', '>', '`', '"']);
+        let invalid = || section::invalid(node, path, "a path", "/api/authz/forward-auth");
+        is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+    });
+    let headers = fields.value("headers", log, header_names).unwrap_or_default();
+    if service.is_none() {
+        let hint = "write 'forward-auth: {service: authelia, path: /api/authz/forward-auth}'";
+        log.refuse(entry.line, &fields.path, "it needs a 'service'", hint);
+    }
+    fields.finish_own(&FORWARD_AUTH, log);
+    Some(ForwardAuth { service: service?, path: path.unwrap_or_else(|| "/".to_owned()), headers })
+}
+
+fn header_names(node: &Node, path: &str) -> Result<Vec<String>, Problem> {
+    let one = |word: &String| {
+        let name = word.to_ascii_lowercase();
+        let is_token = name.len() <= MAX_LOCATION_BYTES
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        if is_token && !RESERVED_HEADERS.contains(&name.as_str()) && !name.starts_with("flocker-") {
+            return Ok(name);
+        }
+        Err(Problem::new(node.line, path, format!("'{}' cannot be copied", read::shown(word)))
+            .hint("list headers such as 'Remote-User'"))
+    };
+    words(node, path)?.iter().map(one).collect()
 }
 
 fn is_location(text: &str) -> bool {

@@ -49,6 +49,14 @@ fn mistakes_and_contradictions_are_named_without_passwords() {
         ("{url: http://a, allow: 10.0.0.1, trusted-proxies: 0.0.0.0/0}", "every client"),
         ("{url: 'tcp://:5', allow: 10.0.0.1}", "only http://"),
         ("{url: https://a, allow: 10.0.0.1}", "passes TLS through"),
+        ("{url: http://a, forward-auth: }", "needs a 'service'"),
+        ("{url: http://a, forward-auth: {path: /verify}}", "needs a 'service'"),
+        ("{url: http://a, forward-auth: 'http://auth:9091/verify'}", "name of a service"),
+        ("{url: http://a, forward-auth: {service: auth, path: verify}}", "a path"),
+        ("{url: http://a, forward-auth: {service: auth, headers: Host}}", "cannot be copied"),
+        ("{url: http://a, forward-auth: {service: auth, headers: 'a:b'}}", "cannot be copied"),
+        ("{url: http://a, forward-auth: {service: auth, header: a}}", "headers"),
+        ("{url: https://a, forward-auth: auth}", "passes TLS through"),
         ("https://a/b", "passes TLS through"),
         ("{url: http://a, strip-prefix: true}", "no path"),
         ("{url: http://a/b, strip-prefix: true, redirect: /c}", "contradicts"),
@@ -85,4 +93,47 @@ fn exceptions_and_redirects_that_end_are_no_contradictions() {
     ] {
         assert_eq!(with_routes(routes).err(), None, "{routes}");
     }
+}
+
+#[test]
+fn an_override_adds_to_a_route_and_lifts_nothing_by_omission() {
+    let password = "{url: 'http://a/', basic-auth: users}";
+    for (base, over, expected) in [
+        ("http://a", password, "basic-auth users"),
+        (password, "http://A", "basic-auth users"),
+        (password, "{url: http://a, allow: 10.0.0.1}", "basic-auth users; allow 10.0.0.1/32"),
+        (
+            "{url: http://a, allow: [10.0.0.1]}",
+            "{url: http://a, allow: [10.0.0.2]}",
+            "allow 10.0.0.2/32",
+        ),
+        (
+            password,
+            "{url: http://a, basic-auth: !reset null, allow: 10.0.0.1}",
+            "allow 10.0.0.1/32",
+        ),
+    ] {
+        let file = |route| {
+            format!(
+                "services: {{web: {{image: app, x-flocker: {{routes: [{route}]}}}}}}\n\
+                 secrets: {{users: {{external: true}}}}"
+            )
+        };
+        let project =
+            project(&[("compose.yaml", &file(base)), ("compose.override.yaml", &file(over))]);
+        let rules = Rules::of(service(&project, "web").engine.options());
+        assert_eq!(rules.0["http://a"].to_string(), expected, "{base} + {over}");
+        assert_eq!(project.deployment.routes.len(), 1);
+    }
+}
+
+#[test]
+fn compatibility_names_a_built_image_with_an_underscore() {
+    let file = "name: app\nservices: {web: {build: .}}";
+    let project = project(&[
+        ("compose.yaml", file),
+        (".env", "COMPOSE_COMPATIBILITY=true"),
+        ("Dockerfile", ""),
+    ]);
+    assert_eq!(service(&project, "web").engine.container().unwrap().image, "app_web");
 }

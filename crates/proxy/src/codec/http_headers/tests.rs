@@ -91,3 +91,40 @@ fn the_backends_word_on_idle_connections_is_read() {
     assert_eq!(said("timeout=-1"), None);
     assert_eq!(said("whatever"), None);
 }
+
+#[test]
+fn behind_a_trusted_proxy_no_header_contradicts_another() {
+    let proxies = ["10.0.0.0/8".parse().expect("a network")];
+    let origin = client("10.0.0.1").trusting(&proxies);
+    let list = [("x-forwarded-for", "192.0.2.9, 192.0.2.1"), ("x-forwarded-proto", "https")];
+    let both = "for=192.0.2.9, for=192.0.2.1;proto=https";
+    let extended = format!("{both}, for=10.0.0.1");
+    for (sent, forwarded) in [
+        (list.to_vec(), None),
+        ([&list[..], &[("forwarded", both)]].concat(), Some(&extended)),
+        (
+            [&list[..], &[("forwarded", "for=192.0.2.66"), ("x-real-ip", "192.0.2.66")]].concat(),
+            None,
+        ),
+        (vec![("forwarded", both)], Some(&extended)),
+    ] {
+        let mut map = headers(&sent);
+        prepare_request(&mut map, &origin, Wants::Answer, Forwarding::Replace);
+        forwarding::name_real_client(&mut map, [10, 0, 0, 1].into(), [&proxies, &[]]);
+        assert_eq!(map["x-forwarded-for"], "192.0.2.9, 192.0.2.1, 10.0.0.1", "{sent:?}");
+        assert_eq!(map["x-forwarded-proto"], "https");
+        assert_eq!(map["x-real-ip"], "192.0.2.1");
+        let found = map.get("forwarded").map(|own| own.to_str().expect("text").to_owned());
+        assert_eq!(found.as_ref(), forwarded, "{sent:?}");
+    }
+}
+
+#[test]
+fn a_client_cannot_choose_its_address_or_its_prefix() {
+    let sent =
+        [("x-real-ip", "10.0.0.9"), ("x-forwarded-prefix", "/a"), ("x_forwarded_prefix", "/a")];
+    let mut map = headers(&sent);
+    prepare_request(&mut map, &client("192.0.2.1"), Wants::Answer, Forwarding::Replace);
+    assert_eq!(map["x-real-ip"], "192.0.2.1");
+    assert!(map.keys().all(|name| !name.as_str().ends_with("prefix")), "{map:?}");
+}

@@ -40,8 +40,8 @@ pub(crate) struct Sender {
     address: String,
     size: Option<u64>,
     is_8bit: bool,
-    /// The message has addresses that are not ASCII.
-    pub(crate) is_utf8: bool,
+    /// The message may have addresses that are not ASCII. Some clients say so whenever they can.
+    is_utf8: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -83,13 +83,18 @@ pub(crate) fn read(line: &[u8]) -> Result<Wish, &'static str> {
 }
 
 impl Sender {
+    /// Whether only a server with `SMTPUTF8` can be told of it.
+    pub(crate) fn needs_utf8(&self) -> bool {
+        !self.address.is_ascii()
+    }
+
     /// The command, for a server that can do what is in `can`.
     pub(crate) fn command(&self, can: &[String]) -> String {
         let can = |what: &str| can.iter().any(|it| it == what);
         let size = self.size.filter(|_| can("SIZE")).map(|size| format!(" SIZE={size}"));
         // Servers that don't offer it take such bytes all the same.
         let body = if self.is_8bit && can("8BITMIME") { " BODY=8BITMIME" } else { "" };
-        let utf8 = if self.is_utf8 { " SMTPUTF8" } else { "" };
+        let utf8 = if self.is_utf8 && can("SMTPUTF8") { " SMTPUTF8" } else { "" };
         format!("MAIL FROM:<{}>{}{body}{utf8}\r\n", self.address, size.unwrap_or_default())
     }
 }

@@ -147,8 +147,9 @@ fn fate(name: &str, from_peer: bool) -> Fate {
         16 if is("proxy-connection") => Fate::Dropped,
         17 if is("x-forwarded-proto") => of_client,
         17 if is("transfer-encoding") || is("flocker-published") => Fate::Unusual,
+        18 if is("x-forwarded-prefix") => of_client,
         19 if is("proxy-authorization") => Fate::Dropped,
-        9..=17 if !from_peer && is_disguised(name) => Fate::Dropped,
+        9..=18 if !from_peer && is_disguised(name) => Fate::Dropped,
         _ => Fate::Passed,
     }
 }

@@ -16,6 +16,8 @@ use crate::service::Service;
 /// The longest that each side is waited for: clients wait so long for most answers, and for what becomes of a message
 /// twice that (RFC 5321, section 4.5.3.2).
 pub(super) const PATIENCE: Duration = Duration::from_secs(5 * 60);
+/// The reply of a server that demands TLS, or a login.
+const TLS_REQUIRED: u16 = 530;
 /// What is read of a message at once.
 const CHUNK: usize = 32 * 1024;
 
@@ -25,6 +27,8 @@ pub(super) struct Server {
     pub(super) reached: Backend,
     /// What it can do besides.
     can: Vec<String>,
+    /// The client's greeting, which is repeated within TLS.
+    hello: String,
 }
 
 /// What a server answers, in one line or several.
@@ -41,6 +45,12 @@ impl Reply {
 
     pub(super) const fn is_consent(&self) -> bool {
         self.code < 400
+    }
+
+    /// The keywords in an answer to `EHLO`.
+    fn extensions(&self) -> Vec<String> {
+        let words = self.lines().skip(1).filter_map(|line| line.split(' ').next());
+        words.map(str::to_ascii_uppercase).collect()
     }
 
     /// The words behind the code, line by line.
@@ -86,12 +96,12 @@ impl Server {
                 return Ok(Err(Reply::new(451, &format!("4.3.2 flocker: {}", answer.text))));
             }
         };
-        let mut server = Self { service, reached, can: Vec::new() };
+        let greet = format!("EHLO {name}\r\n");
+        let mut server = Self { service, reached, can: Vec::new(), hello: greet.clone() };
         let greeting = server.hear(PATIENCE).await?;
         if !greeting.is_consent() {
             return Ok(Err(greeting));
         }
-        let greet = format!("EHLO {name}\r\n");
         let mut offer = server.ask(&greet).await?;
         let knows_proxies = offer.lines().any(|it| it.starts_with("XCLIENT "));
         if let (Some(address), true) = (caller.address(), knows_proxies) {
@@ -105,22 +115,46 @@ impl Server {
             offer = server.ask(&greet).await?;
         }
         if offer.is_consent() {
-            let can = offer.lines().skip(1).filter_map(|it| it.split(' ').next());
-            server.can = can.map(str::to_ascii_uppercase).collect();
-            return Ok(Ok(server));
+            server.can = offer.extensions();
+        } else {
+            let plain = server.ask(&format!("HELO {name}\r\n")).await?;
+            if !plain.is_consent() {
+                return Ok(Err(plain));
+            }
         }
-        let plain = server.ask(&format!("HELO {name}\r\n")).await?;
-        Ok(if plain.is_consent() { Ok(server) } else { Err(plain) })
+        super::extensions::note(&server.service, &server.can, caller.shared.context.clock.boot());
+        Ok(Ok(server))
+    }
+
+    pub(super) fn can(&self, extension: &str) -> bool {
+        self.can.iter().any(|own| own == extension)
+    }
+
+    /// Continues within TLS (RFC 3207), for a server that demands it.
+    pub(super) async fn secure(mut self) -> io::Result<Self> {
+        let reply = self.ask("STARTTLS\r\n").await?;
+        if reply.code != 220 {
+            return Err(self.fault(&lines::odd(&reply.text)));
+        }
+        let Self { service, reached, hello, .. } = self;
+        let reached = reached.secure().await.map_err(|error| lines::fault(&service, &error))?;
+        let mut server = Self { service, reached, can: Vec::new(), hello: hello.clone() };
+        server.can = server.ask(hello).await?.extensions();
+        Ok(server)
     }
 
     /// Begins a message. What is said against that, if anything is.
-    pub(super) async fn begin(&mut self, sender: &Sender) -> io::Result<Option<Reply>> {
-        if sender.is_utf8 && !self.can.iter().any(|it| it == "SMTPUTF8") {
+    pub(super) async fn begin(mut self, sender: &Sender) -> io::Result<(Self, Option<Reply>)> {
+        if sender.needs_utf8() && !self.can("SMTPUTF8") {
             let text = "5.6.7 flocker: the service's server accepts only ASCII addresses";
-            return Ok(Some(Reply::new(550, text)));
+            return Ok((self, Some(Reply::new(550, text))));
         }
-        let reply = self.ask(sender.command(&self.can)).await?;
-        Ok(Some(reply).filter(|reply| !reply.is_consent()))
+        let mut reply = self.ask(sender.command(&self.can)).await?;
+        if reply.code == TLS_REQUIRED && self.can("STARTTLS") {
+            self = self.secure().await?;
+            reply = self.ask(sender.command(&self.can)).await?;
+        }
+        Ok((self, Some(reply).filter(|reply| !reply.is_consent())))
     }
 
     pub(super) async fn ask(&mut self, command: impl AsRef<[u8]>) -> io::Result<Reply> {

@@ -34,7 +34,7 @@ async fn server(mesh: &Mesh) -> (SocketAddr, Sessions) {
             while let Some(line) = client.hear().await {
                 let said = match line.split([' ', ':']).next().unwrap_or_default() {
                     "EHLO" => {
-                        "250-server\r\n250-SIZE 1000\r\n250-XCLIENT NAME ADDR\r\n250 SMTPUTF8\r\n"
+                        "250-server\r\n250-PIPELINING\r\n250-SIZE 1000\r\n250-XCLIENT NAME ADDR\r\n250 SMTPUTF8\r\n"
                     }
                     "XCLIENT" => "220 server ESMTP\r\n",
                     "AUTH" => "334 \r\n",
@@ -59,7 +59,11 @@ async fn server(mesh: &Mesh) -> (SocketAddr, Sessions) {
                         "250-2.0.0 mine\r\n250 2.0.0 now\r\n"
                     }
                     "QUIT" => {
-                        sessions.lock().expect("lock").push(session);
+                        // A node that only asks for the extensions does not count.
+                        let is_greeting = |line: &String| line.starts_with(['E', 'X']);
+                        if !session.commands.iter().all(is_greeting) {
+                            sessions.lock().expect("lock").push(session);
+                        }
                         return;
                     }
                     _ => "250 2.0.0 server\r\n",

@@ -10,6 +10,7 @@ use flocker_base::Name;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
 use flocker_manifest::Deployment;
+use flocker_manifest::route::rules::inherits;
 use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::{check_unlinked, unit};
 use flocker_plan::deploy::{Existing, Plan};
@@ -71,6 +72,8 @@ impl Deployed {
         }
         let ruled = rules::rule_changes(cx, (&self.deployment, &self.rules), &plan.services);
         report_returning_routes(&view, &plan, &mut draft, &mut reply);
+        draft.wanted.complete(&view);
+        reply.warnings.extend(draft.review_routes(&view).warnings);
         let policy_only = plan.policy_only(&existing);
         // Reruns are part of the release, so that changed services wait for them. Alone, they make no release.
         let changes_services = draft.wanted.services != draft.present.services;
@@ -106,6 +109,16 @@ impl Deployed {
         Ok(reply)
     }
 
+    /// What it would change about who can reach what.
+    pub(super) fn route_warnings(&self, cx: &ReleaseContext) -> Result<Vec<String>, ApiError> {
+        let project = Some((&self.record, &self.history));
+        let (plan, existing) = services::plan_records(cx, &self.deployment, &self.rules, project)?;
+        let view = cx.map_view();
+        let mut draft = self.draft(&view, &plan, &existing);
+        draft.wanted.complete(&view);
+        Ok(draft.review_routes(&view).warnings)
+    }
+
     fn draft(&self, view: &MapView, plan: &Plan, existing: &Existing) -> Draft {
         let mut draft = Draft::new(view, &self.record.name, Cause::Deploy);
         let wanted = &mut draft.wanted;
@@ -127,7 +140,7 @@ impl Deployed {
                 wanted.volumes.insert(spec.name.clone(), spec.clone());
             }
         }
-        for spec in existing.routes.values().chain(&plan.routes) {
+        for spec in existing.routes.values().chain(&plan.routes).filter(|own| !inherits(&own.key)) {
             if is_planned(plan, ChangedRecord::Route, &spec.key.to_string()) {
                 wanted.add_route(spec.clone(), true);
             }

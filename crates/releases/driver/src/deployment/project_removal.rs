@@ -96,6 +96,7 @@ pub async fn remove_in(
     draft.wanted.project = record.clone();
     draft.wanted.services.retain(|name, _| !is_chosen(name));
     draft.wanted.routes.retain(|_, route| !route.is_from_file || !is_chosen(&route.service));
+    reply.warnings.extend(draft.review_routes(&view).warnings);
     if let Some(delay) = Box::pin(draft.commit(cx, op)).await?.delay {
         let hint = if request.volumes {
             "repeat this then, to remove the volumes"

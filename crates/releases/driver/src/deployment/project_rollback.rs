@@ -193,6 +193,9 @@ impl Plan {
             if new.options().label(Rules::LABEL).is_some() {
                 capabilities::require(cx, capabilities::Capability::RouteRules)?;
             }
+            if Rules::of(new.options()).services_mut().next().is_some() {
+                capabilities::require(cx, capabilities::Capability::StoredRouteRules)?;
+            }
             let gone = |what: &str| {
                 ApiError::not_found(format!("no live node has the {what} of service {}", new.name))
                     .hint("nothing was changed; deploy that version from its files")

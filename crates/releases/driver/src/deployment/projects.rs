@@ -361,6 +361,8 @@ async fn deploy_with(
         add_mounts(&mut reply, mounts);
         notes.extend(project::differences::notes(&deployment.services));
         notes.extend(project::differences::hidden_clients(&deployment, &record, &cx.http_ports()));
+        let deployed = Deployed { record, history, deployment, policies, rules, orphans };
+        reply.warnings.extend(deployed.route_warnings(cx)?);
         return Ok(ProjectReply { services, notes, outcome: ProjectOutcome::Planned(reply) });
     };
     Box::pin(host_paths::move_volumes(cx, &pins.moves)).await?;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::error::of_map;
 use flocker_agent::context::operation::Operation;
+use flocker_agent::context::{Context, edits};
 use flocker_agent::state::operation_records::Kind;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, ServiceId, VolumeId};
@@ -16,10 +16,11 @@ use flocker_gossip::map::{Annotation, Edit, MapView};
 use flocker_gossip::model::{
     Condition, SecretName, SecretUse, ServiceProgress, ServiceSpec, UpdateOutcome,
 };
-use flocker_manifest::route::rules::Rules;
+use flocker_manifest::route::rules::{Rules, url};
 use flocker_plan::model::Decode as _;
 use flocker_records::annotations::BACKUP_POLICY;
 use flocker_records::lifecycle::database;
+use flocker_records::route_changes::{Authority, Reviewed, RouteChange};
 use flocker_records::updates;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Service, fingerprint};
@@ -122,10 +123,39 @@ impl Draft {
                 committed.warnings.push(error.message);
             }
         } else if let Some(listed) = view.project(&project) {
+            edits::store(cx, self.review_routes(&view).annotations).await?;
             projects::write(cx, listed, self.wanted.history.as_ref()).await?;
         }
         committed.delay = converge::delay(&cx.map_view(), &project);
         Ok(committed)
+    }
+
+    /// Compares who can reach what, before and after it.
+    pub(super) fn review_routes(&self, view: &MapView) -> Reviewed {
+        let Self { present, wanted, redefined, .. } = self;
+        let deployed = wanted.regular_specs().map(|spec| &spec.name);
+        let services =
+            BTreeSet::from_iter(deployed.filter(|own| redefined.contains(*own)).cloned());
+        let authority = match self.cause {
+            Cause::Deploy if !services.is_empty() => {
+                let named = wanted.active_routes().filter(|route| route.is_from_file);
+                let named = named.filter(|route| services.contains(&route.service));
+                let urls = named.map(|route| url(&route.spec.key)).collect();
+                Authority::Deployment { services, urls }
+            }
+            Cause::Deploy | Cause::Down => Authority::Removal,
+            _ => Authority::GoingBack,
+        };
+        let is_own = |service| present.has(service) || wanted.has(service);
+        let own = view.routes().map(|route| &route.spec).filter(|route| is_own(route.service));
+        let change = RouteChange {
+            authority,
+            project: Some(&wanted.project),
+            services: wanted.specs().collect(),
+            written: wanted.active_routes().map(|route| &route.spec).collect(),
+            removed: own.collect(),
+        };
+        change.review(view)
     }
 
     /// Whether it only defines services for `flocker run`, with new volumes and with secrets of their own.
@@ -320,7 +350,7 @@ impl Draft {
         let undo = repetition::first_undo(&view, project, &command, now).or_else(|| point.clone());
         release.attempt = undo.filter(|_| self.has_new_data).map(|undo| Attempt { command, undo });
         release.point = point;
-        let mut annotations = Vec::new();
+        let mut annotations = self.review_routes(&view).annotations;
         // Until a service starts, the data stays as it is.
         let is_unfinished =
             !self.has_new_data && (self.cause == Cause::Down || !self.held.is_empty());

@@ -237,10 +237,12 @@ pub async fn restore(
 ) -> Result<Vec<String>, ApiError> {
     let view = cx.map_view();
     let mut draft = restored.draft(&view);
-    let mut warnings = draft.wanted.keep_access_rules(&draft.present);
+    let mut warnings = draft.wanted.keep_access_rules(&view, &draft.present);
     warnings.extend(draft.wanted.drop_blocked_routes(&view, &draft.present, |key| {
         restored.routes.iter().any(|route| route.key == *key)
     }));
+    draft.wanted.complete(&view);
+    warnings.extend(draft.review_routes(&view).warnings);
     warnings.extend(Box::pin(commit(cx, op, draft, &restored.late)).await?);
     Ok(warnings)
 }

@@ -17,6 +17,7 @@ use flocker_manifest::Deployment;
 use flocker_plan::deploy::{self, Existing, Plan};
 use flocker_records::view::networks_of;
 use flocker_releases_core::spec_diff::{changes, of_links, of_route, of_service, of_volume};
+use flocker_releases_core::target::present;
 use flocker_routes::route_rules;
 
 use crate::context::ReleaseContext;
@@ -58,7 +59,16 @@ pub fn plan_records(
     if let Some(old) = nodes.find(|node| lacks(cx, node.store, Capability::Policies)) {
         plan.drop_baselines(&existing, &old.name);
     }
-    route_rules::admit(cx, &mut plan, &existing, project.map(|(record, _)| record))?;
+    let record = project.map(|(record, _)| record);
+    // Only a project knows which of its routes an operator has added.
+    let known = record.map(|record| present(&view, &record.name).routes).unwrap_or_default();
+    let is_added =
+        |key: &RouteKey| known.get(&key.to_string()).is_some_and(|own| !own.is_from_file);
+    route_rules::admit(cx, &mut plan, &existing, record, &is_added)?;
+    if project.is_none() {
+        let warnings = route_rules::review_standalone(&view, &plan, &existing).warnings;
+        plan.shortfalls.extend(warnings);
+    }
     plan.shortfalls.extend(slow_starts(cx, &deployment, &plan, &existing));
     Ok((plan, existing))
 }

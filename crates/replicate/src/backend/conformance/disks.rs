@@ -18,7 +18,10 @@ fn probe(master: &dyn Backend, _: &dyn Backend) {
     for _ in 0..2 {
         master.probe().expect("it is well");
     }
+    master.write_stamp("a:1").expect("it is written");
     assert!(master.volumes().expect("volumes").is_empty(), "what was written is no volume");
+    master.create(V).expect("create");
+    assert_eq!(master.read_stamp(V).expect("it is read"), "a:1");
 }
 
 fn space(master: &dyn Backend, replica: &dyn Backend) {

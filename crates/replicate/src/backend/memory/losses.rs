@@ -14,7 +14,7 @@ use crate::error::Result;
 /// All volumes of a [`MemoryBackend`] at one moment. The default is an empty disk.
 #[doc(hidden)]
 #[derive(Debug, Default)]
-pub struct DiskImage(BTreeMap<VolumeId, (Memory, Tree)>);
+pub struct DiskImage(BTreeMap<VolumeId, (Memory, Tree)>, String);
 
 #[doc(hidden)]
 impl MemoryBackend {
@@ -23,13 +23,14 @@ impl MemoryBackend {
         let volumes = locked(&self.volumes);
         let copies =
             volumes.iter().map(|(id, memory)| Ok((*id, (memory.clone(), self.capture(*id)?))));
-        copies.collect::<Result<_>>().map(DiskImage)
+        Ok(DiskImage(copies.collect::<Result<_>>()?, locked(&self.stamp).clone()))
     }
 
     /// Replaces all volumes with those of an image.
     pub fn replace_disk(&self, image: DiskImage) -> Result<()> {
         let present: Vec<VolumeId> = locked(&self.volumes).keys().copied().collect();
         present.into_iter().for_each(|volume| self.lose_volume(volume));
+        *locked(&self.stamp) = image.1;
         for (volume, (memory, tree)) in image.0 {
             crate::Backend::create(self, volume)?;
             write_tree(&self.folder(volume), &tree)?;

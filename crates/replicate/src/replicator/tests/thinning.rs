@@ -28,13 +28,14 @@ fn rewrite(live: &Path, seed: u64, mebibytes: usize) {
 /// Writes more than the pools hold.
 async fn outlasts_the_pool(open: fn(&Disk) -> Arc<dyn Backend>) {
     let (net, disks) = (Arc::new(Net::default()), [Disk::new(256), Disk::new(256)]);
-    disks.iter().for_each(|disk| fill(disk, 64 * MIB));
+    // A replica leaves the last 64 MiB to its node's services.
+    disks.iter().for_each(|disk| fill(disk, 112 * MIB));
     let master = node_on(&net, 1, open(&disks[0]), None);
     let replica = node_on(&net, 2, open(&disks[1]), None);
     let live = master.lead(1);
     master.replicator.inner.progress.send_replace(Arc::new([(V, Default::default())].into()));
     let mut reported = [0; 2];
-    for round in 0..14 {
+    for round in 0..24 {
         rewrite(&live, round, 5);
         master.to(&replica).await.expect("replicates");
         for (node, reported) in [&master, &replica].into_iter().zip(&mut reported) {
@@ -42,7 +43,7 @@ async fn outlasts_the_pool(open: fn(&Disk) -> Arc<dyn Backend>) {
         }
     }
     for (node, reported) in [&master, &replica].into_iter().zip(reported) {
-        assert!(reported > 0 && reported + node.guids().len() == 14, "{reported} are reported");
+        assert!(reported > 0 && reported + node.guids().len() == 24, "{reported} are reported");
     }
     assert_eq!(master.guids().last(), replica.guids().last());
     net.nodes.lock().expect("lock").clear();

@@ -1,18 +1,110 @@
-//! Finds the service and the rule of each address. Pure. A route is closed if any part of its rule is missing.
+//! The routes in force: the service and the rule of each address, from deployed routes, added routes and stored
+//! rules. Pure. A route is closed if any part of its rule is missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use flocker_base::ServiceId;
 use flocker_manifest::route::rules::{Address, Rule, is_extended, needs_rule};
 use flocker_model::RouteKey;
 
-use super::{Entry, Sites, excluding, roots};
+use super::{Entry, Sites, StoredRule, excluding, roots};
 
-const NO_RULE: &str = "its service has no readable rule for it; deploy the project again";
-const NO_ROUTE: &str = "it is restricted, but its route is missing; deploy the project again";
+/// Why an address is not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closed {
+    NoRule,
+    NoRoute,
+    NoCertificate,
+    /// It is restricted, and its service is gone. This is intended, and no problem.
+    NoService,
+}
 
-/// The service of each address, and its rule or the reason why it is closed.
-type Resolved<'a> = BTreeMap<Address<'a>, (ServiceId, Result<&'a Rule, &'static str>)>;
+impl fmt::Display for Closed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoRule => "its service has no readable rule for it; deploy the project again",
+            Self::NoRoute => "it is restricted, but its route is missing; deploy the project again",
+            Self::NoCertificate => "it has no certificate, which the rules of its host need",
+            Self::NoService => "it is restricted, and no service is behind it",
+        })
+    }
+}
+
+/// What becomes of the requests for an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// All zeros for [`Closed::NoService`].
+    pub service: ServiceId,
+    pub rule: Result<Rule, Closed>,
+    /// It is `https://`, and the nodes have no certificate with which to read its requests.
+    is_opaque: bool,
+}
+
+impl Target {
+    /// Whether any client reaches the service.
+    pub fn is_open(&self) -> bool {
+        self.rule.as_ref().is_ok_and(Rule::is_open)
+    }
+}
+
+/// The target of each address.
+#[derive(Clone, Debug, Default)]
+pub struct InForce<'a>(pub BTreeMap<Address<'a>, Target>);
+
+impl<'a> InForce<'a> {
+    fn on(&self, host: &'a str, is_tls: bool) -> impl Iterator<Item = (&Address<'a>, &Target)> {
+        let from = self.0.range(Address { host, is_tls, path: "" }..);
+        from.take_while(move |(own, _)| own.host == host && own.is_tls == is_tls)
+    }
+
+    /// The host whose routes get an address's requests: its own, or else a wildcard.
+    fn host_for(&self, address: Address<'a>) -> Option<&'a str> {
+        if self.on(address.host, address.is_tls).next().is_some() {
+            return Some(address.host);
+        }
+        // Wildcards sort before all names.
+        let mut wildcards = self.0.keys().take_while(|own| own.host.starts_with('*'));
+        let found =
+            wildcards.find(|own| own.is_tls == address.is_tls && own.is_wildcard_of(address.host));
+        found.map(|own| own.host)
+    }
+
+    /// The route that gets an address's requests.
+    pub fn find(&self, address: Address<'a>) -> Option<(Address<'a>, &Target)> {
+        let routes = self.on(self.host_for(address)?, address.is_tls);
+        let longest = routes.filter(|(own, _)| own.covers(&address)).last();
+        longest.map(|(own, target)| (*own, target))
+    }
+
+    /// Adds a path to a host. If a wildcard serves that host, it goes on serving the other paths.
+    fn add_path(&mut self, address: Address<'a>, target: Target) {
+        if let Some(wildcard) = self.host_for(address).filter(|host| *host != address.host) {
+            let routes = self.on(wildcard, address.is_tls);
+            let copies = Vec::from_iter(
+                routes.map(|(own, to)| (Address { host: address.host, ..*own }, to.clone())),
+            );
+            self.0.extend(copies);
+        }
+        self.0.insert(address, target);
+    }
+
+    /// A host passes TLS through only as a whole, and without rules.
+    fn close_opaque(&mut self) {
+        let needs_reading = |address: &Address<'_>, target: &Target| {
+            !target.is_opaque
+                || !address.path.is_empty()
+                || !target.rule.as_ref().is_ok_and(|rule| !rule.reads_requests())
+        };
+        let read = self.0.iter().filter(|(at, target)| at.is_tls && needs_reading(at, target));
+        let hosts = BTreeSet::from_iter(read.map(|(address, _)| address.host));
+        for (address, target) in &mut self.0 {
+            if target.is_opaque && hosts.contains(address.host) {
+                target.rule = Err(Closed::NoCertificate);
+            }
+        }
+    }
+}
 
 impl Sites<'_> {
     /// Drops the paths on hosts whose owners do not share them, and returns their keys with the reasons.
@@ -29,42 +121,152 @@ impl Sites<'_> {
         dropped
     }
 
-    /// The routes of the hosts that have rules.
-    pub fn resolve(&self) -> Resolved<'_> {
-        let mut resolved = Resolved::new();
-        for (host, entries) in &self.hosts {
-            let is_plain = |entry: &Entry<'_>| {
-                let service = self.services.get(&entry.spec.service);
-                !is_extended(&entry.spec.key) && service.is_none_or(|(_, rules)| rules.0.is_empty())
-            };
-            if entries.iter().all(is_plain) && self.above(host).is_empty() {
-                continue;
+    /// What the routes and their services say, without the stored rules.
+    pub(crate) fn declared(&self) -> InForce<'_> {
+        let mut all = InForce::default();
+        for Entry { address, spec, rule, .. } in self.entries() {
+            if needs_rule(&spec.key) || !all.0.contains_key(address) {
+                let target = Target {
+                    service: spec.service,
+                    rule: rule.clone().ok_or(Closed::NoRule),
+                    is_opaque: address.is_tls && spec.certificate.is_none(),
+                };
+                all.0.insert(*address, target);
             }
-            let passes_tls = entries.iter().filter(|entry| entry.address.is_tls).all(|entry| {
-                entry.spec.certificate.is_none()
-                    && entry.is_root()
-                    && entry.rule.as_ref().is_some_and(|rule| !rule.reads_requests())
-            });
-            for Entry { address, spec, rule, .. } in entries {
-                let mut rule = rule.as_ref().ok_or(NO_RULE);
-                if address.is_tls && passes_tls {
-                    continue;
-                } else if address.is_tls && spec.certificate.is_none() {
-                    rule = Err("it has no certificate, which the rules of its host need");
-                }
-                if needs_rule(&spec.key) || !resolved.contains_key(address) {
-                    resolved.insert(*address, (spec.service, rule));
+        }
+        for entry in self.entries().filter(|entry| entry.inherits) {
+            self.inherit(entry, &mut all);
+        }
+        all
+    }
+
+    /// Restricts the paths of a route that its service restricts on that host, or else on any.
+    fn inherit<'s>(&'s self, entry: &'s Entry<'_>, all: &mut InForce<'s>) {
+        let Some(service) = self.services.get(&entry.spec.service) else { return };
+        let Some(target) = all.0.get(&entry.address).filter(|own| own.rule.is_ok()).cloned() else {
+            return;
+        };
+        let rules = service.rules.0.iter();
+        let rules = rules.filter(|(_, rule)| rule.restricts() && rule.redirect.is_none());
+        let mut sources =
+            Vec::from_iter(rules.filter_map(|(url, rule)| Some((Address::of_url(url)?, rule))));
+        if sources.iter().any(|(source, _)| source.host == entry.address.host) {
+            sources.retain(|(source, _)| source.host == entry.address.host);
+        }
+        // By the path that the service sees. Longer paths come later, and replace shorter ones.
+        let mut by_path = BTreeMap::new();
+        for (source, rule) in sources {
+            by_path.entry(if rule.strip_prefix { "" } else { source.path }).or_insert(rule);
+        }
+        for (path, rule) in by_path {
+            let restricted = Address { path, ..entry.address };
+            let rule = Ok(Rule::default().restricted_like(rule));
+            if restricted.covers(&entry.address) {
+                all.0.insert(entry.address, Target { rule, ..target.clone() });
+            } else if entry.address.covers(&restricted)
+                && all.find(restricted).is_some_and(|(_, own)| own.service == target.service)
+            {
+                all.0.entry(restricted).or_insert_with(|| Target { rule, ..target.clone() });
+            }
+        }
+    }
+
+    /// The routes in force.
+    pub fn in_force(&self) -> InForce<'_> {
+        let mut all = self.declared();
+        for (url, stored) in self.stored.iter().filter(|(_, stored)| stored.rule.restricts()) {
+            let Some(address) = Address::of_url(url) else { continue };
+            // While the address has a route, its deployment has decided about the other scheme.
+            let other = Address { is_tls: !address.is_tls, ..address };
+            let is_own =
+                |target: &Target| self.project_of(target.service) == stored.project.as_ref();
+            if !all.0.contains_key(&address)
+                && all.find(other).is_some_and(|(_, target)| target.is_open() && is_own(target))
+            {
+                self.keep_restricted(other, stored, &mut all);
+            }
+            self.keep_restricted(address, stored, &mut all);
+        }
+        for (id, service) in &self.services {
+            for address in service.rules.restricted() {
+                if !all.0.contains_key(&address) && self.fallback(address, *id).is_some() {
+                    let rule = Err(Closed::NoRoute);
+                    all.0.insert(address, Target { service: *id, rule, is_opaque: false });
                 }
             }
         }
-        for (service, (_, rules)) in &self.services {
-            for address in rules.restricted() {
-                if !resolved.contains_key(&address) && self.fallback(address, *service).is_some() {
-                    resolved.insert(address, (*service, Err(NO_ROUTE)));
-                }
-            }
+        all.close_opaque();
+        all
+    }
+
+    /// Applies a stored restriction, unless the address has one of its own or no route leads there.
+    fn keep_restricted<'s>(
+        &self,
+        address: Address<'s>,
+        stored: &StoredRule,
+        all: &mut InForce<'s>,
+    ) {
+        let Some((found, target)) = all.find(address) else { return };
+        let mut target = target.clone();
+        if found == address {
+            target.rule = target
+                .rule
+                .map(|own| if own.restricts() { own } else { own.restricted_like(&stored.rule) });
+        } else if self.name_of(target.service) == Some(&stored.service) {
+            target.rule = Ok(stored.rule.clone());
+        } else {
+            target.service = ServiceId::from_bytes([0; 16]);
+            target.rule = Err(Closed::NoService);
         }
-        resolved
+        all.add_path(address, target);
+    }
+
+    /// The routes in force on the hosts that have rules. TLS that passes through is left out.
+    pub fn resolve(&self) -> BTreeMap<Address<'_>, Target> {
+        let mut all = self.in_force().0;
+        let has_rules = |entry: &Entry<'_>| {
+            let service = self.services.get(&entry.spec.service);
+            is_extended(&entry.spec.key) || service.is_some_and(|own| !own.rules.0.is_empty())
+        };
+        let ruled = all.iter().filter(|(address, target)| {
+            !address.path.is_empty()
+                || target.rule != Ok(Rule::default())
+                || self.on(address.host).iter().any(has_rules)
+                || !self.above(address.host).is_empty()
+        });
+        let hosts = BTreeSet::from_iter(ruled.map(|(address, _)| address.host));
+        all.retain(|at, target| {
+            hosts.contains(at.host) && !(target.is_opaque && target.rule.is_ok())
+        });
+        all
+    }
+
+    /// The rules that do something, by URL. A route that is closed has the rule that it was deployed with.
+    pub fn rules(&self) -> BTreeMap<String, Rule> {
+        let deployed = self.entries().filter_map(|own| Some((own.address, own.rule.clone()?)));
+        let in_force =
+            self.in_force().0.into_iter().filter_map(|(at, target)| Some((at, target.rule.ok()?)));
+        let rules = deployed.chain(in_force).filter(|(_, rule)| *rule != Rule::default());
+        rules.map(|(address, rule)| (address.to_string(), rule)).collect()
+    }
+
+    /// The restricted addresses that no service is behind.
+    pub fn closed(&self) -> impl Iterator<Item = (&String, &StoredRule)> {
+        let in_force = self.in_force();
+        self.stored.iter().filter(move |(url, stored)| {
+            let target = Address::of_url(url).and_then(|address| in_force.0.get(&address));
+            stored.rule.restricts() && target.is_none_or(|own| own.rule == Err(Closed::NoService))
+        })
+    }
+
+    /// The addresses that would be open without the stored rules.
+    pub fn guarded_by_stored(&self) -> Vec<String> {
+        let declared = self.declared();
+        let guarded = self.in_force().0.into_iter().filter(|(address, target)| {
+            !target.is_open() && declared.find(*address).is_some_and(|(_, own)| own.is_open())
+        });
+        let stored = guarded.filter(|(_, target)| target.rule != Err(Closed::NoRoute));
+        stored.map(|(address, _)| address.to_string()).collect()
     }
 
     /// A route of this service that gets an address's requests if that has no route of its own.

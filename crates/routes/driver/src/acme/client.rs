@@ -195,6 +195,22 @@ pub(crate) async fn order(account: &Account, host: &str) -> Result<Zeroizing<Str
     timeout(ORDER_TIMEOUT, Box::pin(work)).await.context("the order was not completed in time")?
 }
 
+/// Fails if the authority refuses to begin an order for now. It gives the same order to whoever asks next. Other
+/// failures are left for that to report.
+pub(crate) async fn check_rate_limit(account: &Account, host: &str) -> Result<()> {
+    let work = async {
+        let identifiers = [Identifier::Dns(host.into())];
+        client(account).await?.new_order(&NewOrder::new(&identifiers)).await?;
+        anyhow::Ok(())
+    };
+    match timeout(ORDER_TIMEOUT, Box::pin(work)).await {
+        Ok(Err(error)) if RetryAfter::pause(&error, WallTime::from_millis(0)).is_some() => {
+            Err(error)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Has the authority validate the host. The proxy of every node answers its challenge.
 async fn authorize(order: &mut Order) -> Result<()> {
     let mut authorizations = order.authorizations();

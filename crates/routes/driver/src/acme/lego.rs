@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use flocker_agent::node::program::{Credentials, ProgramCall, Programs};
 use flocker_api::https::DnsChallenge;
@@ -14,10 +14,11 @@ use flocker_base::durable::write_plain;
 use tempfile::TempDir;
 use zeroize::Zeroizing;
 
-use super::client::RetryAfter;
+use super::client::{self, RetryAfter};
 use crate::acme::records::Account;
 
 const HELP_TIMEOUT: Duration = Duration::from_secs(20);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Some providers take a quarter of an hour to publish a record.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// lego names an account's files after an e-mail address. The authority is not told this one.
@@ -37,12 +38,79 @@ fn call(directory: &Path, arguments: &[&str], time_limit: Duration) -> ProgramCa
         .variable("LEGO_PATH", &directory.to_string_lossy())
 }
 
-/// Fails unless lego is installed and knows the provider.
-pub(crate) async fn check(programs: &Programs, provider: &str) -> Result<()> {
-    let (directory, code) = (directory()?, format!("--code={provider}"));
-    // Every release has this provider, though not always under this name in its help.
-    let arguments = if provider == "rfc2136" { vec!["--version"] } else { vec!["dnshelp", &code] };
+/// Fails unless lego is installed and has help for the provider.
+pub(crate) async fn check_installed(programs: &Programs, dns: &DnsChallenge) -> Result<()> {
+    let credentials = Credentials::parse(dns.credentials.bytes()).map_err(|why| anyhow!(why))?;
+    // Without that variable, lego uses an API that Hetzner has ended.
+    if dns.provider == "hetzner"
+        && !credentials.variables().any(|(name, _)| name.starts_with("HETZNER_API_TOKEN"))
+    {
+        bail!("Hetzner's present API needs HETZNER_API_TOKEN, and lego 4.27 or later");
+    }
+    let directory = directory()?;
+    let code = format!("--code={}", dns.provider);
+    // Releases have this provider under one name or the other in their help.
+    let is_update = ["rfc2136", "dnsupdate"].contains(&dns.provider.as_str());
+    let arguments = if is_update { vec!["--version"] } else { vec!["dnshelp", &code] };
     programs.run(call(directory.path(), &arguments, HELP_TIMEOUT)).await.map_err(|why| anyhow!(why))
+}
+
+/// Fails unless lego can set the provider up with these credentials. Some builds have help for providers that they
+/// lack. lego reads a request only after that, so a run that fails for lack of one has succeeded, and orders nothing.
+pub(crate) async fn check_usable(
+    programs: &Programs,
+    account: &Account,
+    dns: &DnsChallenge,
+) -> Result<()> {
+    const REQUEST: &str = "/nonexistent/flocker.csr";
+    let directory = directory()?;
+    let subject = format!("--csr={REQUEST}");
+    let trial = run_call(programs, directory.path(), account, dns, subject, CHECK_TIMEOUT).await?;
+    match programs.run(trial).await {
+        Err(output) if !output.contains(REQUEST) => Err(anyhow!(output)),
+        _ => Ok(()),
+    }
+}
+
+/// Prepares the directory for `lego run`. `subject` is the option that says what to order.
+async fn run_call(
+    programs: &Programs,
+    directory: &Path,
+    account: &Account,
+    dns: &DnsChallenge,
+    subject: String,
+    time_limit: Duration,
+) -> Result<ProgramCall> {
+    write_account(directory, account)?;
+    let mut options = vec![
+        format!("--dns={}", dns.provider),
+        format!("--server={}", account.settings.directory),
+        format!("--email={USER}"),
+        subject,
+        "--accept-tos".to_owned(),
+    ];
+    options.extend(dns.resolvers.iter().map(|resolver| format!("--dns.resolvers={resolver}")));
+    // lego insists on the flag even for an account that is bound already.
+    options.extend(account.binding.as_ref().map(|_| "--eab".to_owned()));
+    let mut arguments = Vec::from_iter(options.iter().map(String::as_str));
+    // Release 4 takes the options before the command, and release 5 after it. Debian's tells no version.
+    let probe = call(directory, &[arguments[0], "--version"], HELP_TIMEOUT);
+    let place = if programs.run(probe).await.is_ok() { arguments.len() } else { 0 };
+    arguments.insert(place, "run");
+    let mut run = call(directory, &arguments, time_limit);
+    if let Some(roots) = &account.settings.roots {
+        let file = directory.join("roots.pem");
+        write_plain(&file, roots.as_bytes(), 0o600)?;
+        run = run.variable("LEGO_CA_CERTIFICATES", &file.to_string_lossy());
+    }
+    let credentials = Credentials::parse(dns.credentials.bytes()).map_err(|why| anyhow!(why))?;
+    // Older releases know only the former names of these variables.
+    for (name, value) in credentials.variables() {
+        if let Some(rest) = name.strip_prefix("DNSUPDATE_") {
+            run = run.variable(&format!("RFC2136_{rest}"), value);
+        }
+    }
+    Ok(run.credentials(&credentials))
 }
 
 /// Orders a certificate with a new key, and returns the value of its secret.
@@ -52,32 +120,14 @@ pub(crate) async fn order(
     dns: &DnsChallenge,
     host: &str,
 ) -> Result<Zeroizing<String>> {
-    let (directory, server) = (directory()?, &account.settings.directory);
+    // From release 4.21, lego sleeps through a rate limit without a word.
+    client::check_rate_limit(account, host).await?;
+    let directory = directory()?;
     let path = directory.path();
-    write_account(path, account)?;
-    let mut options = vec![
-        format!("--dns={}", dns.provider),
-        format!("--server={server}"),
-        format!("--email={USER}"),
-        format!("--domains={host}"),
-        "--accept-tos".to_owned(),
-    ];
-    options.extend(dns.resolvers.iter().map(|resolver| format!("--dns.resolvers={resolver}")));
-    // lego insists on the flag even for an account that is bound already.
-    options.extend(account.binding.as_ref().map(|_| "--eab".to_owned()));
-    let mut arguments = Vec::from_iter(options.iter().map(String::as_str));
-    // Release 4 takes the options before the command, and release 5 after it. Debian's tells no version.
-    let probe = call(path, &[arguments[0], "--version"], HELP_TIMEOUT);
-    let place = if programs.run(probe).await.is_ok() { arguments.len() } else { 0 };
-    arguments.insert(place, "run");
-    let mut ordering = call(path, &arguments, ORDER_TIMEOUT);
-    if let Some(roots) = &account.settings.roots {
-        let file = path.join("roots.pem");
-        write_plain(&file, roots.as_bytes(), 0o600)?;
-        ordering = ordering.variable("LEGO_CA_CERTIFICATES", &file.to_string_lossy());
-    }
-    let credentials = Credentials::parse(dns.credentials.bytes()).map_err(|why| anyhow!(why))?;
-    programs.run(ordering.credentials(&credentials)).await.map_err(failure)?;
+    let server = &account.settings.directory;
+    let subject = format!("--domains={host}");
+    let ordering = run_call(programs, path, account, dns, subject, ORDER_TIMEOUT).await?;
+    programs.run(ordering).await.map_err(failure)?;
     let read = |extension: &str| {
         let file = path.join(format!("certificates/{}.{extension}", host.replace('*', "_")));
         fs::read_to_string(file).map(Zeroizing::new).context("lego has left no certificate")

@@ -107,11 +107,12 @@ pub(crate) fn has_account(view: &MapView) -> bool {
 }
 
 /// The hosts that get certificates; none while automatic HTTPS is off.
-pub(crate) fn hosts(view: &MapView) -> impl Iterator<Item = &str> {
+pub(crate) fn hosts(view: &MapView) -> Vec<String> {
     let all = if has_account(view) { crate::sites::hosts(view) } else { BTreeSet::new() };
-    let is_wanted =
-        |host: &&str| is_public(host.trim_start_matches("*.")) && !all.contains(&(*host, true));
-    Vec::from_iter(all.iter().map(|(host, _)| *host).filter(is_wanted)).into_iter()
+    let is_wanted = |host: &String| {
+        is_public(host.trim_start_matches("*.")) && !all.contains(&(host.clone(), true))
+    };
+    all.iter().map(|(host, _)| host.clone()).filter(is_wanted).collect()
 }
 
 /// The secrets, decrypted once for each value that they have.
@@ -129,7 +130,7 @@ impl Acme {
         });
         let mut former = std::mem::take(&mut self.hosts);
         let Some(account) = self.account() else { return };
-        for host in hosts(view) {
+        for host in &hosts(view) {
             let (name, known) = (host_secret(host), former.remove(host).flatten());
             let issued = read(view, name, known, &key, |secret| Issued::parse(host, secret).ok());
             let may_order = account.dns.is_some() || account.can_validate(host);

@@ -40,20 +40,27 @@ pub async fn handle(cx: &RouteContext, request: HttpsRequest) -> Result<HttpsSta
 pub async fn enable(cx: &RouteContext, request: HttpsAccount) -> Result<HttpsStatus, ApiError> {
     require_member(cx)?;
     let (name, present) = (secret_name()?, locked(&cx.ingress.acme).account());
+    let is_new_provider = matches!(request.challenge, Some(Challenge::Dns(_)));
+    let unusable = |dns: &DnsChallenge, why: anyhow::Error| {
+        usage(format!("node {} cannot use the provider {}: {why}", cx.name, dns.provider)).hint(
+            "install a current lego on every node; 'lego dnshelp' lists its providers and their variables",
+        )
+    };
     let dns = match request.challenge {
         None => present.and_then(|account| account.dns.clone()),
         Some(Challenge::Http) => None,
         Some(Challenge::Dns(mut dns)) => {
             check_challenge(&mut dns).map_err(usage)?;
             require(cx, Capability::Dns)?;
-            lego::check(&cx.programs, &dns.provider).await.map_err(|why| {
-                usage(format!("node {} cannot use the provider {}: {why}", cx.name, dns.provider))
-                    .hint("install lego on every node; 'lego dnshelp' lists its providers")
-            })?;
+            lego::check_installed(&cx.programs, &dns).await.map_err(|why| unusable(&dns, why))?;
             Some(dns)
         }
     };
     let account = Account { dns, ..account(cx, request.settings, request.binding).await? };
+    if let Some(dns) = account.dns.as_ref().filter(|_| is_new_provider) {
+        let checked = Box::pin(lego::check_usable(&cx.programs, &account, dns)).await;
+        checked.map_err(|why| unusable(dns, why))?;
+    }
     let url = account.credentials["id"].as_str().unwrap_or_default().escape_debug();
     let text = format!("certificates are ordered with the account {url}");
     let account = serde_json::to_vec(&account).map(Zeroizing::new);

@@ -46,8 +46,11 @@ impl Provider {
                     lines.extend(
                         own.iter().map(|one| format!("update add {name}. {ttl} {kind} {one}")),
                     );
-                    let arguments = ["nsupdate", "-v", "-t", "8"].map(str::to_owned);
-                    let mut call = ProgramCall::new(arguments.into(), TIME_LIMIT);
+                    let key_file =
+                        self.variable("TSIG_FILE").into_iter().flat_map(|own| ["-k", own]);
+                    let arguments = ["nsupdate", "-v", "-t", "8"].into_iter().chain(key_file);
+                    let mut call =
+                        ProgramCall::new(arguments.map(str::to_owned).collect(), TIME_LIMIT);
                     call.input = lines.join("\n") + "\nsend\n";
                     call
                 }
@@ -57,19 +60,31 @@ impl Provider {
         Ok(calls)
     }
 
-    /// The variables are lego's, so that one file serves records and certificates.
+    /// The variables are lego's, under their present or their former names, so that one file serves records and
+    /// certificates.
+    fn variable(&self, name: &str) -> Option<&str> {
+        ["DNSUPDATE", "RFC2136"]
+            .iter()
+            .find_map(|prefix| self.credentials.get(&format!("{prefix}_{name}")))
+    }
+
     fn login(&self) -> Result<Vec<String>, String> {
         let word = |name: &str| {
-            let value = self.credentials.get(name);
-            value.filter(|value| value.bytes().all(|byte| byte.is_ascii_graphic())).ok_or_else(
-                || format!("without --command, the credentials must set {name} to one word"),
-            )
+            let value = self.variable(name);
+            value.filter(|value| value.bytes().all(|byte| byte.is_ascii_graphic())).ok_or_else(|| {
+                format!(
+                    "without --command, the credentials must set RFC2136_{name} or DNSUPDATE_{name} to one word"
+                )
+            })
         };
-        let (host, port) = server(word("RFC2136_NAMESERVER")?)
-            .ok_or("RFC2136_NAMESERVER must be HOST or HOST:PORT")?;
-        let algorithm = word("RFC2136_TSIG_ALGORITHM")?.trim_end_matches('.');
-        let (key, secret) = (word("RFC2136_TSIG_KEY")?, word("RFC2136_TSIG_SECRET")?);
-        Ok(vec![format!("server {host} {port}"), format!("key {algorithm}:{key} {secret}")])
+        let (host, port) =
+            server(word("NAMESERVER")?).ok_or("the name server must be HOST or HOST:PORT")?;
+        let mut lines = vec![format!("server {host} {port}")];
+        if self.variable("TSIG_FILE").is_none() {
+            let algorithm = word("TSIG_ALGORITHM")?.trim_end_matches('.');
+            lines.push(format!("key {algorithm}:{} {}", word("TSIG_KEY")?, word("TSIG_SECRET")?));
+        }
+        Ok(lines)
     }
 }
 
@@ -106,5 +121,11 @@ mod tests {
             update delete a.example. A\nupdate add a.example. 30 A 192.0.2.1\nsend\n";
         assert_eq!(Vec::from_iter(calls.iter().map(|call| call.input.as_str())), [expected]);
         assert!(provider.calls("a.example", &[]).unwrap().is_empty());
+
+        let file = b"DNSUPDATE_NAMESERVER=ns.example\nDNSUPDATE_TSIG_FILE=/etc/update.key";
+        let provider = Provider { credentials: Credentials::parse(file).unwrap(), ..provider };
+        let call = provider.calls("a.example", &[[192, 0, 2, 1].into()]).unwrap().remove(0);
+        assert!(call.arguments.ends_with(&["-k".to_owned(), "/etc/update.key".to_owned()]));
+        assert!(call.input.starts_with("server ns.example 53\nprereq"), "{}", call.input);
     }
 }

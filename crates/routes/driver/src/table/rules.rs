@@ -2,8 +2,8 @@
 
 use flocker_gossip::model::SecretName;
 use flocker_manifest::route::rules::Rule;
-use flocker_proxy::{Htpasswd, HttpRoute, Redirect, RouteTable, TrustedNet};
-use flocker_routes_core::sites::{Entry, Sites};
+use flocker_proxy::{ForwardAuth, Htpasswd, HttpRoute, Redirect, RouteTable, TrustedNet};
+use flocker_routes_core::sites::{Closed, Entry, Sites, Target};
 
 /// Reads the password file in a secret.
 pub type Passwords<'a> = dyn FnMut(&SecretName) -> Result<Htpasswd, String> + 'a;
@@ -18,12 +18,15 @@ pub fn apply(
     passwords: &mut Passwords<'_>,
 ) -> (Vec<HttpRoute>, Problems) {
     let (mut routes, mut problems) = (Vec::new(), Vec::new());
-    for (address, (service, rule)) in &sites.resolve() {
+    for (address, Target { service, rule, .. }) in &sites.resolve() {
         let path = if address.path.is_empty() { "/" } else { address.path };
         let mut route = HttpRoute::new(address.host, path, *service);
         route.is_tls = address.is_tls;
-        let rule = rule.map_err(str::to_owned);
-        if let Err(why) = rule.and_then(|rule| configure(&mut route, rule, passwords)) {
+        route.is_closed = *rule == Err(Closed::NoService);
+        let rule = rule.as_ref().map_err(Closed::to_string);
+        if !route.is_closed
+            && let Err(why) = rule.and_then(|rule| configure(&mut route, sites, rule, passwords))
+        {
             route.users = Some(Htpasswd::default());
             problems.push((address.to_string(), format!("{address}: {why}")));
         }
@@ -52,13 +55,23 @@ fn has_automatic_https(sites: &Sites<'_>, host: &str, table: &RouteTable) -> boo
 
 fn configure(
     route: &mut HttpRoute,
+    sites: &Sites<'_>,
     rule: &Rule,
     passwords: &mut Passwords<'_>,
 ) -> Result<(), String> {
-    let networks = |texts: &[String]| -> Result<Vec<TrustedNet>, String> {
-        let parsed: Result<_, _> = texts.iter().map(|text| text.parse::<TrustedNet>()).collect();
-        parsed.map_err(|error| error.to_string())
-    };
+    // It comes first, so that the service's other routes lose the headers that it names even if this one is closed.
+    if let Some(own) = &rule.forward_auth {
+        let service = sites.service_named(&own.service);
+        let parsed = ForwardAuth::new(service.unwrap_or(route.service), &own.path, &own.headers);
+        route.forward_auth =
+            Some(parsed.ok_or("its 'forward-auth' has an invalid path or header")?);
+        if service.is_none() {
+            return Err(format!(
+                "its 'forward-auth' names service {}, which does not exist",
+                own.service
+            ));
+        }
+    }
     route.allow = Some(networks(&rule.allow)?).filter(|allowed| !allowed.is_empty());
     route.trusted_proxies = networks(&rule.trusted_proxies)?;
     route.users = rule.basic_auth.as_ref().map(passwords).transpose()?;
@@ -66,4 +79,9 @@ fn configure(
     route.redirect =
         rule.redirect.as_ref().map(|to| Redirect::new(&to.to, to.status, to.keep_path));
     Ok(())
+}
+
+pub(crate) fn networks(texts: &[String]) -> Result<Vec<TrustedNet>, String> {
+    let parsed: Result<_, _> = texts.iter().map(|text| text.parse::<TrustedNet>()).collect();
+    parsed.map_err(|error| error.to_string())
 }

@@ -80,6 +80,7 @@ impl Plan {
         let others = view.services().map(|listed| &listed.spec);
         check_unlinked(&removed, others.filter(|other| !present.has(other.id)))?;
         draft.body(view).encode()?;
+        warnings.extend(draft.review_routes(view).warnings);
         Ok(Self { ran, point: point.filter(|_| request.data), draft, warnings })
     }
 
@@ -222,7 +223,7 @@ fn keep_settings(view: &MapView, wanted: &mut Definitions, present: &Definitions
             || present.routes.contains_key(&own.spec.key.to_string())
     });
     wanted.routes.extend(present.routes.clone().into_iter().filter(|(_, own)| !own.is_from_file));
-    warnings.extend(wanted.keep_access_rules(present));
+    warnings.extend(wanted.keep_access_rules(view, present));
     warnings.extend(wanted.drop_blocked_routes(view, present, |_| false));
     warnings
 }

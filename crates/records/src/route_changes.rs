@@ -1,0 +1,72 @@
+//! Reviews a change of routes against the map. Every operation that changes routes calls this first, and writes the
+//! annotations no later than its routes.
+
+use flocker_base::Name;
+use flocker_gossip::map::{Annotation, MapView};
+use flocker_manifest::route::rules::url;
+use flocker_model::{ProjectSpec, RouteSpec, ServiceSpec};
+pub use flocker_routes_core::review::Authority;
+use flocker_routes_core::review::review;
+use flocker_routes_core::sites::Sites;
+
+use crate::annotations::ROUTE_RULE;
+use crate::view::sites_of;
+
+/// What an operation does to routes, and to the services that have their rules.
+pub struct RouteChange<'a> {
+    pub authority: Authority,
+    /// The record of the project that it changes, as that will be.
+    pub project: Option<&'a ProjectSpec>,
+    /// The services that it creates or redefines.
+    pub services: Vec<&'a ServiceSpec>,
+    /// The routes that it writes. Each replaces any other with its URL.
+    pub written: Vec<&'a RouteSpec>,
+    /// The routes of the map that it removes, unless it writes them again.
+    pub removed: Vec<&'a RouteSpec>,
+}
+
+pub struct Reviewed {
+    pub annotations: Vec<Annotation>,
+    pub warnings: Vec<String>,
+}
+
+impl RouteChange<'_> {
+    /// A change that does nothing yet.
+    pub const fn new(authority: Authority) -> Self {
+        Self {
+            authority,
+            project: None,
+            services: Vec::new(),
+            written: Vec::new(),
+            removed: Vec::new(),
+        }
+    }
+
+    pub fn review(&self, view: &MapView) -> Reviewed {
+        let gone = self.removed.iter().chain(&self.written).map(|route| url(&route.key));
+        let gone = std::collections::BTreeSet::from_iter(gone);
+        let others = view.routes().map(|route| &route.spec);
+        let others = others.filter(|route| !gone.contains(&url(&route.key)));
+        let before = sites_of(view);
+        let after = Sites::new(
+            &mut others.chain(self.written.iter().copied()),
+            &mut view.services().map(|service| &service.spec).chain(self.services.iter().copied()),
+            &mut view.projects().map(|project| &project.spec).chain(self.project),
+        );
+        let removed = self.removed.iter().map(|route| before.project_of(route.service));
+        let written = self.written.iter().map(|route| after.project_of(route.service));
+        let redefined = self.services.iter().map(|service| after.project_of(service.id));
+        let mut projects: Vec<Option<&Name>> = removed.chain(written).chain(redefined).collect();
+        projects.sort_unstable();
+        projects.dedup();
+
+        let review = review(&before, after, &projects, &self.authority);
+        let lifted = before.stored().keys().filter(|url| !review.stored.contains_key(*url));
+        let changed =
+            review.stored.iter().filter(|(url, new)| before.stored().get(*url) != Some(new));
+        let lifted = lifted.map(|url| ROUTE_RULE.remove(url));
+        let annotations =
+            lifted.chain(changed.map(|(url, new)| ROUTE_RULE.set(url, new))).collect();
+        Reviewed { annotations, warnings: review.warnings }
+    }
+}

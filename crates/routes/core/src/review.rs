@@ -1,0 +1,188 @@
+//! The check that every change of routes passes: it compares who can reach what, before and after. Pure.
+//!
+//! Only a deployment or a route command lifts a restriction. For any other change, the stored rules that this
+//! returns keep each restriction in force.
+
+use std::collections::BTreeSet;
+
+use flocker_base::Name;
+use flocker_manifest::route::rules::{Address, Rule};
+
+use crate::sites::{Closed, InForce, Sites, StoredRule, StoredRules};
+
+#[cfg(test)]
+mod tests;
+
+/// Which restrictions a change may lift.
+#[derive(Clone, Debug)]
+pub enum Authority {
+    /// Those of the services that it deploys, and those of the URLs that it gives them.
+    Deployment { services: BTreeSet<Name>, urls: BTreeSet<String> },
+    /// Those of the routes that it changes, and that of a URL that it removes.
+    RouteCommand { removed: Option<String> },
+    /// None. It is a rollback or a restore.
+    GoingBack,
+    /// None. It removes services, and the user knows that their hosts go with them.
+    Removal,
+}
+
+#[derive(Debug)]
+pub struct Review {
+    /// The stored rules from now on.
+    pub stored: StoredRules,
+    /// What the user is to know, a sentence each.
+    pub warnings: Vec<String>,
+}
+
+/// Reviews a change to the routes of these projects.
+pub fn review(
+    before: &Sites<'_>,
+    after: Sites<'_>,
+    projects: &[Option<&Name>],
+    authority: &Authority,
+) -> Review {
+    let (old, new) = (declared(before, projects), declared(&after, projects));
+    let is_own = |stored: &StoredRule| projects.contains(&stored.project.as_ref());
+    let mut stored = before.stored().clone();
+    remember(&mut stored, old.clone());
+    match authority {
+        Authority::Deployment { services, urls } => stored.retain(|url, own| {
+            !(urls.contains(url) || is_own(own) && services.contains(&own.service))
+        }),
+        Authority::RouteCommand { removed } => stored.retain(|url, _| {
+            let is_changed = old.get(url).is_some_and(|was| new.get(url) != Some(was));
+            removed.as_ref() != Some(url) && !is_changed
+        }),
+        Authority::GoingBack | Authority::Removal => {
+            // A longer path has no restriction of a shorter one, so a route that returns could open a part of it.
+            let returning =
+                new.iter().filter(|(url, own)| own.rule.is_open() && !stored.contains_key(*url));
+            let kept = Vec::from_iter(returning.filter_map(|(url, own)| {
+                let rule = own.rule.restricted_like(restriction_around(&stored, url)?);
+                Some((url.clone(), StoredRule { rule, ..own.clone() }))
+            }));
+            stored.extend(kept);
+        }
+    }
+    remember(&mut stored, new);
+    let all = stored.clone();
+    stored.retain(|url, own| {
+        let is_exception = own.rule.is_open() && restriction_around(&all, url).is_some();
+        !is_own(own) || own.rule.restricts() || !own.rule.share_with.is_empty() || is_exception
+    });
+    let after = after.with_stored(stored.clone());
+    Review { stored, warnings: differences(before, &after, authority) }
+}
+
+/// The rule that the routes of these projects give each address.
+fn declared(sites: &Sites<'_>, projects: &[Option<&Name>]) -> StoredRules {
+    let all = sites.declared().0.into_iter().filter_map(|(address, target)| {
+        let project = sites.project_of(target.service);
+        let service = sites.name_of(target.service).filter(|_| projects.contains(&project))?;
+        let stored = StoredRule {
+            project: project.cloned(),
+            service: service.clone(),
+            rule: target.rule.ok()?,
+        };
+        Some((address.to_string(), stored))
+    });
+    all.collect()
+}
+
+/// Stores rules, but replaces no restriction with an open rule.
+fn remember(stored: &mut StoredRules, rules: StoredRules) {
+    for (url, new) in rules {
+        if new.rule.restricts() || stored.get(&url).is_none_or(|old| !old.rule.restricts()) {
+            stored.insert(url, new);
+        }
+    }
+}
+
+/// The restriction of the nearest other address that covers this one, if that has one.
+fn restriction_around<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Rule> {
+    let address = Address::of_url(url)?;
+    let all = stored.iter().filter_map(|(url, own)| Some((Address::of_url(url)?, &own.rule)));
+    let around = all.filter(|(other, _)| *other != address && other.covers(&address));
+    let (_, rule) =
+        around.max_by_key(|(other, _)| (other.host == address.host, other.path.len()))?;
+    rule.restricts().then_some(rule)
+}
+
+fn differences(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> Vec<String> {
+    let (old, new) = (before.in_force(), after.in_force());
+    let stored = before.stored().keys().filter_map(|url| Address::of_url(url));
+    let addresses = BTreeSet::from_iter(old.0.keys().chain(new.0.keys()).copied().chain(stored));
+    let mut warnings = Vec::new();
+    for address in addresses {
+        let was = restriction(before, &old, address);
+        let Some((_, target)) = new.find(address) else { continue };
+        let service = after.name_of(target.service).map_or("", Name::as_str);
+        let was_closed = old.0.get(&address).is_some_and(|own| own.rule == Err(Closed::NoService));
+        match (&target.rule, was) {
+            (Ok(rule), Some(_)) if rule.is_open() => warnings.push(format!(
+                "{address} is no longer restricted: every client reaches service {service} there"
+            )),
+            (Ok(rule), Some(was)) if rule.restricts() => {
+                let lost = lost_checks(&was, rule).into_iter();
+                warnings.extend(lost.map(|what| format!("{address} no longer {what}")));
+            }
+            (Err(Closed::NoService), _) if !was_closed && new.0.contains_key(&address) => {
+                warnings.push(format!(
+                    "{address} stays closed, because {}; to give it to the host's other routes: \
+                     flocker route rm {address}",
+                    Closed::NoService
+                ));
+            }
+            _ => {}
+        }
+    }
+    if matches!(authority, Authority::GoingBack) {
+        let kept = after.guarded_by_stored().into_iter().filter(|url| {
+            let target = Address::of_url(url).and_then(|address| new.0.get(&address));
+            target.is_some_and(|target| target.rule.is_ok())
+        });
+        warnings
+            .extend(kept.map(|url| format!("{url} keeps its access rules; deploy to change them")));
+    }
+    if !matches!(authority, Authority::Removal) {
+        warnings
+            .extend(unserved(&old, &new).iter().map(|host| format!("{host} is no longer served")));
+    }
+    warnings
+}
+
+/// The restriction that an address has, also while no service is behind it.
+fn restriction<'s>(
+    sites: &Sites<'_>,
+    in_force: &InForce<'s>,
+    address: Address<'s>,
+) -> Option<Rule> {
+    let rule = in_force.find(address).and_then(|(_, target)| target.rule.as_ref().ok());
+    let stored = || Some(&sites.stored().get(&address.to_string())?.rule);
+    rule.or_else(stored).filter(|rule| rule.restricts()).cloned()
+}
+
+/// The ways in which a restriction admits more clients than the one that it replaces.
+fn lost_checks(old: &Rule, new: &Rule) -> Vec<&'static str> {
+    let is_wider = new.allow.is_empty() || new.allow.iter().any(|own| !old.allow.contains(own));
+    let all = [
+        (old.basic_auth.is_some() && new.basic_auth.is_none(), "needs a password"),
+        (old.forward_auth.is_some() && new.forward_auth.is_none(), "asks another service"),
+        (!old.allow.is_empty() && is_wider, "admits only the addresses that it did"),
+    ];
+    all.into_iter().filter_map(|(is_lost, what)| is_lost.then_some(what)).collect()
+}
+
+/// The hosts that lose their front page, or their last path.
+fn unserved<'s>(old: &InForce<'s>, new: &InForce<'s>) -> BTreeSet<&'s str> {
+    let has_root = |all: &InForce<'s>, host| {
+        [false, true]
+            .into_iter()
+            .any(|is_tls| all.find(Address { host, is_tls, path: "" }).is_some())
+    };
+    let served = BTreeSet::from_iter(new.0.keys().map(|address| address.host));
+    let hosts = old.0.keys().map(|address| address.host);
+    hosts
+        .filter(|host| !has_root(new, host) && (has_root(old, host) || !served.contains(host)))
+        .collect()
+}

@@ -1,0 +1,163 @@
+//! How long a route and its restriction last, through the command line.
+
+use flocker_proxy::{Htpasswd, RouteTable};
+use flocker_records::view::sites_of;
+use flocker_routes::table::rules;
+
+use crate::agent::wiring::testing::TestCluster;
+use crate::api::Operations as _;
+
+const ADMIN: &str = "{url: http://a.x/admin, allow: 10.0.0.1}";
+
+/// Services with their routes.
+fn file(services: &[(&str, &str)]) -> String {
+    let line = |(name, routes): &(&str, &str)| {
+        format!("  {name}: {{image: app, expose: [1], x-flocker: {{routes: [{routes}]}}}}\n")
+    };
+    format!("services:\n{}", String::from_iter(services.iter().map(line)))
+}
+
+/// The routes that the proxy gets for hosts with rules. None may be closed for a problem.
+fn in_force(cluster: &TestCluster) -> String {
+    let view = cluster.nodes[0].cx.map_view();
+    let mut passwords = |_: &_| Err::<Htpasswd, _>(String::new());
+    let (routes, problems) =
+        rules::apply(&sites_of(&view), &mut RouteTable::default(), &mut passwords);
+    assert_eq!(problems, []);
+    let line = |route: &flocker_proxy::HttpRoute| {
+        let is_restricted = route.allow.is_some() || route.forward_auth.is_some();
+        let access = if route.is_closed {
+            " closed"
+        } else if is_restricted {
+            " restricted"
+        } else {
+            ""
+        };
+        format!("{}{}{access}", route.host, route.path)
+    };
+    Vec::from_iter(routes.iter().map(line)).join(", ")
+}
+
+async fn run(cluster: &TestCluster, line: &str) -> String {
+    cluster.nodes[0].run(&format!("flocker {line}")).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_rollback_after_down_keeps_a_restriction_until_a_deployment_names_it() {
+    let cluster = TestCluster::with_containers(1).await;
+    let open = file(&[("web", "http://a.x")]);
+    cluster.up(&open).await;
+    cluster.up(&file(&[("web", &format!("http://a.x, {ADMIN}"))])).await;
+    run(&cluster, "down -p test --yes").await;
+    assert!(run(&cluster, "route ls").await.contains("http://a.x/admin is closed"));
+    let said = run(&cluster, "rollback --all --to 1 -p test --yes").await;
+    assert!(said.contains("http://a.x/admin keeps its access rules"), "{said}");
+    assert_eq!(in_force(&cluster), "a.x/, a.x/admin restricted");
+
+    let plan = cluster.try_up_as("test", &open, |request| request.plan = true).await.unwrap();
+    assert!(format!("{plan:?}").contains("http://a.x/admin is no longer restricted"), "{plan:?}");
+    assert_eq!(in_force(&cluster), "a.x/, a.x/admin restricted");
+    cluster.up(&open).await;
+    assert_eq!(in_force(&cluster), "");
+}
+
+#[tokio::test]
+async fn a_restricted_path_whose_service_is_gone_stays_closed_until_it_is_removed() {
+    for removal in ["rollback --all -p test --yes", "service rm admin --yes"] {
+        let cluster = TestCluster::with_containers(1).await;
+        cluster.up(&file(&[("web", "http://a.x")])).await;
+        cluster.settle().await;
+        cluster.up(&file(&[("web", "http://a.x"), ("admin", ADMIN)])).await;
+        let said = run(&cluster, removal).await;
+        assert!(removal.starts_with("service") || said.contains("flocker route rm"), "{said}");
+        assert_eq!(in_force(&cluster), "a.x/, a.x/admin closed");
+        assert_eq!(cluster.nodes[0].api.status().await.unwrap().attention, []);
+
+        let said = run(&cluster, "route rm http://a.x/admin").await;
+        assert!(said.contains("every client reaches service web"), "{said}");
+        assert_eq!(in_force(&cluster), "");
+    }
+}
+
+#[tokio::test]
+async fn an_added_route_stays_and_has_the_restrictions_of_its_service() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(&file(&[("web", "")])).await;
+    run(&cluster, "route add http://a.x web").await;
+    cluster.up(&file(&[("web", ADMIN)])).await;
+    assert_eq!(in_force(&cluster), "a.x/, a.x/admin restricted");
+    let said = run(&cluster, "route add http://b.x web").await;
+    assert!(said.contains("http://b.x/admin is restricted: allow"), "{said}");
+    let all = "a.x/, a.x/admin restricted, b.x/, b.x/admin restricted";
+    assert_eq!(in_force(&cluster), all);
+    run(&cluster, "down -p test --yes").await;
+    cluster.up(&file(&[("web", ADMIN)])).await;
+    assert_eq!(in_force(&cluster), all);
+
+    cluster.up(&file(&[("web", &format!("http://b.x, {ADMIN}"))])).await;
+    assert_eq!(in_force(&cluster), "a.x/, a.x/admin restricted, b.x/");
+    assert_eq!(cluster.nodes[0].cx.map_view().routes().count(), 3);
+}
+
+#[tokio::test]
+async fn the_owner_of_a_shared_host_returns_after_down() {
+    let cluster = TestCluster::with_containers(1).await;
+    let owner = file(&[("web", "{url: http://a.x, share-with: blog}")]);
+    cluster.up(&owner).await;
+    cluster.try_up_as("blog", &file(&[("posts", "http://a.x/blog")]), |_| {}).await.unwrap();
+    run(&cluster, "down -p test --yes").await;
+    cluster.try_up_as("other", &owner.replace("web", "thief"), |_| {}).await.unwrap_err();
+    cluster.up(&owner).await;
+    assert_eq!(in_force(&cluster), "a.x/, a.x/blog");
+}
+
+#[tokio::test]
+async fn forward_auth_names_a_service_of_its_own_project_first() {
+    let cluster = TestCluster::with_containers(1).await;
+    let protected = ("web", "{url: http://a.x, forward-auth: auth}");
+    let error = cluster.try_up(&file(&[protected])).await.unwrap_err();
+    assert!(error.message.contains("names service auth, which does not exist"), "{error}");
+    cluster.try_up_as("other", &file(&[("auth", "")]), |_| {}).await.unwrap();
+    cluster.up(&file(&[protected, ("auth", "")])).await;
+    assert_eq!(in_force(&cluster), "a.x/ restricted");
+    let listed = run(&cluster, "route ls").await;
+    assert!(listed.contains("forward-auth test-auth/"), "{listed}");
+}
+
+#[tokio::test]
+async fn maintenance_outlasts_down_and_bad_settings_change_nothing() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    cluster.up(&file(&[("web", "http://a.x, 'tcp://:7000'")])).await;
+    for (options, expected) in [("--allow office", "office"), ("--retry-after 0s", "a second")] {
+        let error =
+            node.run(&format!("flocker maintenance on -p test {options}")).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(run(&cluster, "maintenance ls").await.contains("no project"));
+    let said = run(&cluster, "maintenance on -p test --allow 10.0.0.1").await;
+    assert!(said.contains("still reach the project through tcp://:7000"), "{said}");
+    assert!(run(&cluster, "status").await.contains("project test is in maintenance"));
+    let is_served = || {
+        node.cx.refresh_routes();
+        node.cx.proxy.route_stats().iter().any(|(url, ..)| url == "http://a.x")
+    };
+    run(&cluster, "down -p test --yes").await;
+    assert!(is_served());
+    run(&cluster, "maintenance off -p test").await;
+    assert!(!is_served());
+}
+
+#[tokio::test]
+async fn a_check_refuses_the_rules_that_are_too_many_to_deploy() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    let path = node.directory.path().join("compose.yaml");
+    for (count, fits) in [(100, true), (400, false)] {
+        let redirect = |number| format!("{{url: http://a.x/old/page-{number}, redirect: http://b.x/new/page-{number}}}");
+        let text = file(&[("web", &Vec::from_iter((0..count).map(redirect)).join(", "))]);
+        flocker_base::durable::write_plain(&path, text.as_bytes(), 0o600).unwrap();
+        let checked = node.run(&format!("flocker deploy --check -p test -f {}", path.display())).await;
+        assert_eq!((checked.is_ok(), cluster.try_up(&text).await.is_ok()), (fits, fits), "{checked:?}");
+    }
+}
