@@ -48,8 +48,8 @@ use crate::api::{
     PlacementRequest, PlanReply, Progress, ProjectList, ProjectReply, ProjectRequest,
     PromoteRequest, Promoted, RangeRequest, ReceiverList, Removed, ReplaceRequest, RevisionList,
     RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged,
-    ServiceList, ServiceReply, ServiceRequest, Status, StatusReport, Version, VolumeChanged,
-    VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
+    ServiceList, ServiceReply, ServiceRequest, Status, StatusReport, TrustRequest, Version,
+    VolumeChanged, VolumeEdit, VolumeList, VolumeReply, VolumeRequest,
 };
 use crate::manifest::Deployment;
 
@@ -291,6 +291,11 @@ impl Operations for AgentOperations {
 
     async fn network(&self, change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
         network::handle(&self.cx, change.as_ref())
+    }
+
+    async fn trust_network(&self, request: TrustRequest) -> Result<NetworkStatus, ApiError> {
+        flocker_agent::network::trust::change(&self.cx, &request)?;
+        network::handle(&self.cx, None)
     }
 
     async fn replace(&self, request: ReplaceRequest) -> Result<Promoted, ApiError> {

@@ -26,6 +26,7 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
         report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
         describe_routes(&cx.map_view(), &mut report);
         report.addresses = flocker_floating::diagnosis::list(&cx);
+        report.paths = flocker_agent::network::trust::paths(&cx);
         report.primaries = primaries::routed(&cx);
         report.log_directories = log_directories::gather(&cx, &report.problems).await;
         report.member_volumes = Some(ensembles::member_volumes(&cx.map_view()));

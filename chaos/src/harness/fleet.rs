@@ -38,6 +38,8 @@ const UNIFIED: &str = "umount --recursive /sys/fs/cgroup && \
      mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec \"$0\" \"$@\"";
 /// Set for a test that was started again in its own namespaces.
 const ISOLATED: &str = "FLOCKER_TEST_ISOLATED";
+/// If this variable is set, the cluster trusts its network.
+const TRUST_NETWORK: &str = "FLOCKER_TEST_TRUST_NETWORK";
 /// The test that [`test()`] starts, in the module of its caller.
 const INNER: &str = "on_machines_of_their_own";
 /// What is needed, and the package that has it.
@@ -108,6 +110,18 @@ fn last_change(path: &Path) -> Option<SystemTime> {
     entries.filter_map(|entry| last_change(&entry.path())).chain(own).max()
 }
 
+fn trust_if_asked(binary: &Path, mesh: &Mesh) -> Result<()> {
+    let Some(node) = mesh.nodes().first().filter(|_| std::env::var_os(TRUST_NETWORK).is_some())
+    else {
+        return Ok(());
+    };
+    let mut command = Command::new(binary);
+    command.env("FLOCKER_SOCKET", mesh.folder().join(node.name()).join("api.sock"));
+    let status = command.args(["--quiet", "network", "trust", "10.77.0.0/24"]).status()?;
+    ensure!(status.success(), "cannot trust the network");
+    Ok(())
+}
+
 impl Fleet {
     /// Starts a machine with an agent for each name and region.
     ///
@@ -126,8 +140,8 @@ impl Fleet {
         let path = folder.path().to_owned();
         let started = match start_machines(&hosts, of, &path, &binary, storage).await {
             Ok((machines, nodes)) => {
-                let mesh = Mesh::of_nodes(nodes, folder, binary).await;
-                mesh.map(|mesh| (machines, mesh))
+                let mesh = Mesh::of_nodes(nodes, folder, binary.clone()).await;
+                mesh.and_then(|mesh| trust_if_asked(&binary, &mesh).map(|()| (machines, mesh)))
             }
             Err(error) => {
                 let _kept = folder.keep();

@@ -17,6 +17,8 @@ pub mod peers;
 mod primaries;
 pub(crate) mod probes;
 pub mod range;
+pub mod trust;
+mod vxlan;
 
 use crate::context::Context;
 use crate::context::capabilities::{self, Capability};
@@ -33,6 +35,7 @@ pub async fn start(supervisor: &Supervisor, cx: &Arc<Context>, is_alone: bool) {
     spawn(supervisor, cx, "firewall", firewall::run);
     spawn(supervisor, cx, "primaries", primaries::run);
     spawn(supervisor, cx, "tunnel", peers::send_packets);
+    spawn(supervisor, cx, "VXLAN", vxlan::run);
     spawn(supervisor, cx, "container connections", connections::run);
     spawn(supervisor, cx, "datagrams for old nodes", old_nodes::run);
 }

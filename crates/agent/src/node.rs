@@ -29,4 +29,5 @@ pub mod setup;
 pub mod state_dir;
 pub mod storage;
 pub mod systemd;
+pub mod trusted_paths;
 pub mod usage;

@@ -30,10 +30,10 @@ pub use flocker_documents::{
     HttpsRequest, HttpsSettings, HttpsStatus, InstanceStats, InstanceStatus, Listing, Liveness,
     LocalData, LocalDataList, LogDirectory, MapReply, MapRequest, MarkRequest, MoveEvent,
     MovePreview, MoveReport, MoveRequest, NameConflict, NetworkContainer, NetworkStatus,
-    NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeRemove, NodeRemoved,
-    NodeState, NodeStatus, NodeVolume, NotifyRequest, OperationRecord, OperationStatus,
-    PendingEdit, PendingList, PlacementEvent, PlacementReport, PlacementRequest, PlanReply,
-    PlannedChange, PlannedMove, PoolStatus, Problem, ProblemId, ProblemKind, Progress,
+    NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodePath, NodeRemove,
+    NodeRemoved, NodeState, NodeStatus, NodeVolume, NotifyRequest, OperationRecord,
+    OperationStatus, PendingEdit, PendingList, PlacementEvent, PlacementReport, PlacementRequest,
+    PlanReply, PlannedChange, PlannedMove, PoolStatus, Problem, ProblemId, ProblemKind, Progress,
     ProjectHistory, ProjectList, ProjectNames, ProjectOutcome, ProjectReply, ProjectRequest,
     PromoteRequest, Promoted, QuarantineList, QuarantinedRecord, RangeRequest, RebalanceMode,
     ReceiverKind, ReceiverList, ReceiverStatus, RecoveryPlan, ReleaseEntry, ReleaseReply, Removed,
@@ -43,9 +43,10 @@ pub use flocker_documents::{
     ServiceFailure, ServiceList, ServiceReply, ServiceRequest, ServiceState, ServiceStats,
     ServiceStatus, Setting, Settled, Severity, SnapshotEntry, SnapshotList, SpaceUsed, Status,
     StatusReport, StepState, Subject, TokenCreate, TokenCreated, TokenList, TokenRevoke,
-    TokenState, TokenStatus, TokensRevoked, Totals, TrashList, TrashStatus, UnreadableRecord,
-    Version, VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeEvent, VolumeList,
-    VolumeLocation, VolumeRecovery, VolumeReply, VolumeRequest, VolumeState, VolumeStatus,
+    TokenState, TokenStatus, TokensRevoked, Totals, TrashList, TrashStatus, TrustRequest,
+    UnreadableRecord, Version, VolumeChanged, VolumeCopy, VolumeDetails, VolumeEdit, VolumeEvent,
+    VolumeList, VolumeLocation, VolumeRecovery, VolumeReply, VolumeRequest, VolumeState,
+    VolumeStatus,
 };
 pub use flocker_documents::{
     bundles, conflicts, dns, error, events, export, https, maintenance, placement, projects,
@@ -314,6 +315,11 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// Shows the containers' network, after changing its range if that is requested.
     async fn network(&self, _change: Option<RangeRequest>) -> Result<NetworkStatus, ApiError> {
+        Err(ApiError::internal("this agent has no container network"))
+    }
+
+    /// Trusts a range of nodes' addresses, or takes that back.
+    async fn trust_network(&self, _request: TrustRequest) -> Result<NetworkStatus, ApiError> {
         Err(ApiError::internal("this agent has no container network"))
     }
 

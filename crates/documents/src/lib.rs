@@ -68,7 +68,7 @@ pub use local_data::{LocalData, LocalDataList};
 pub use log_directory::LogDirectory;
 pub use members::ReplaceRequest;
 pub use names::{ClusterNames, ProjectNames, VolumeLocation};
-pub use network::{NetworkContainer, NetworkStatus, RangeRequest};
+pub use network::{NetworkContainer, NetworkStatus, NodePath, RangeRequest, TrustRequest};
 pub use nodes::{
     NodeDetails, NodeInfo, NodeJoined, NodeLabel, NodeLabelled, NodeList, NodeRemove, NodeRemoved,
     NodeState, NodeVolume,

@@ -1,5 +1,6 @@
 //! The network between containers.
 
+use flocker_base::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Schema;
@@ -13,6 +14,12 @@ pub struct NetworkStatus {
     pub range: String,
     /// The containers, ordered by service.
     pub containers: Vec<NetworkContainer>,
+    /// The ranges in which traffic between nodes is not encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted: Vec<String>,
+    /// The path between each two live nodes, if any range is trusted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<NodePath>,
 }
 
 impl Schema for NetworkStatus {
@@ -47,4 +54,42 @@ pub struct RangeRequest {
     /// Whether containers may be restarted for it.
     #[serde(default)]
     pub restart: bool,
+}
+
+/// Trusts a range of nodes' addresses, or takes that back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct TrustRequest {
+    /// A range such as `10.0.0.0/24`.
+    pub range: String,
+    /// Whether it may have public addresses.
+    #[serde(default)]
+    pub force: bool,
+    /// Whether it is no longer to be trusted.
+    #[serde(default)]
+    pub remove: bool,
+}
+
+/// How containers' packets travel between two nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct NodePath {
+    /// The two nodes, in the order of their names.
+    pub nodes: [Name; 2],
+    /// Whether they use VXLAN, which is not encrypted. Otherwise they use the encrypted tunnel.
+    pub vxlan: bool,
+    /// Why they use the tunnel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+impl NodePath {
+    /// The path of nodes that use VXLAN unless there is a reason not to.
+    #[must_use]
+    pub const fn new(nodes: [Name; 2], reason: Option<String>) -> Self {
+        Self { nodes, vxlan: reason.is_none(), reason }
+    }
 }

@@ -40,6 +40,9 @@ pub struct StatusReport {
     /// The volumes with a `log-directory` whose masters have answered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_directories: Vec<LogDirectory>,
+    /// The path between each two live nodes, if any range is trusted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<crate::NodePath>,
     /// The floating addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<crate::AddressStatus>,
@@ -67,6 +70,7 @@ impl StatusReport {
             closed_paths: BTreeMap::new(),
             maintenance: Vec::new(),
             log_directories: Vec::new(),
+            paths: Vec::new(),
             addresses: Vec::new(),
         }
     }

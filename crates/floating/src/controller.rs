@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::annotations::{ADDRESS, ADDRESS_REPORT};
 use crate::context::FloatingContext;
-use crate::interfaces::Interfaces;
+use crate::interfaces::{DRAIN_TIMEOUT, Interfaces};
 use crate::records::{Fitness, Floating, Report, Spec, new_lease, sealing_name};
-use crate::{POLL, read, release, store, voters};
+use crate::{POLL, count_local_routes, has_udp_routes, read, release, store, voters};
 
 /// The time between checks of the interfaces, and of the voters.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -34,6 +34,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_FAILURES: u32 = 3;
 /// How long a node avoids an address after a failure, and keeps one that a fitter node did not take.
 const BACK_OFF: Duration = Duration::from_secs(15);
+/// The time between two attempts to give the address to a node that serves more routes.
+const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+/// A node that has given the address up for that does not do so again for this long.
+const FOLLOW_PAUSE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Controller {
     cx: Arc<FloatingContext>,
@@ -48,6 +52,8 @@ struct State {
     report: Report,
     interface: Option<String>,
     closed_since: Option<BootTime>,
+    /// When the address may next follow the routes.
+    may_follow_at: BootTime,
     /// Until when a failure counts against this node, how much, and what it was.
     failure: Option<(BootTime, Fitness, String)>,
 }
@@ -62,8 +68,8 @@ impl Controller {
         let (address, lease) = (floating.address, floating.spec.lease);
         let won = floating.reports.get(&cx.me).and_then(|report| report.won.clone());
         let report = Report { won, ..Report::new(lease) };
-        let state =
-            Mutex::new(State { report, interface: None, closed_since: None, failure: None });
+        let (interface, closed_since, failure, may_follow_at) = Default::default();
+        let state = Mutex::new(State { report, interface, closed_since, may_follow_at, failure });
         let (cx, interfaces) = (Arc::clone(cx), Arc::clone(interfaces));
         Self { cx, interfaces, timing: timing.clone(), address, lease, state }
     }
@@ -115,6 +121,8 @@ impl Controller {
     async fn monitor(&self) {
         while let Some(floating) = self.read() {
             let interface = self.choose(&floating.spec).await;
+            let local_routes = count_local_routes(&self.cx);
+            self.state().report.local_routes = Some(local_routes);
             let next_check = self.cx.now() + CHECK_EVERY;
             while self.cx.now() < next_check {
                 self.assess(&floating.spec, &interface);
@@ -234,6 +242,7 @@ impl Controller {
             biased;
             () = extending => {}
             () = self.until_unwanted(interface) => {}
+            () = self.until_routes_are_elsewhere() => {}
             () = self.reassign() => {}
             () = self.repair_voters() => {}
         }
@@ -291,6 +300,32 @@ impl Controller {
                 return self.interfaces.drain(self.address).await;
             }
             sleep(POLL).await;
+        }
+    }
+
+    /// Returns when another node serves more routes, and no connection is left. New connections wait for the open
+    /// ones only once, just after a service has left this node.
+    async fn until_routes_are_elsewhere(&self) {
+        let mut served = self.state().report.local_routes;
+        loop {
+            sleep(FOLLOW_EVERY).await;
+            let Some(floating) = self.read() else { return };
+            let (serves, may_follow_at) = {
+                let state = self.state();
+                (state.report.local_routes, state.may_follow_at)
+            };
+            // A UDP flow has no end that the node could wait for.
+            let has_flows = has_udp_routes(&self.cx);
+            if has_flows || self.cx.now() < may_follow_at || !floating.prefers_another(self.cx.me) {
+                served = served.max(serves);
+                continue;
+            }
+            let has_moved = std::mem::replace(&mut served, serves) > serves;
+            let patience = if has_moved { DRAIN_TIMEOUT } else { Duration::ZERO };
+            if self.interfaces.drain_without_loss(self.address, patience).await {
+                self.state().may_follow_at = self.cx.now() + FOLLOW_PAUSE;
+                return;
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 const GUARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long open connections may take to finish. Clients repeat a SYN after 1 s, and by 3 s again.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(2500);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(2500);
 const DRAIN_POLL: Duration = Duration::from_millis(100);
 
 /// A machine's network interfaces, as floating addresses use them.
@@ -41,6 +41,11 @@ pub trait Interfaces: Send + Sync {
 
     /// Defers new connections until [`Self::remove`], and waits briefly for the open ones.
     async fn drain(&self, _address: IpAddr) {}
+
+    /// Does the same only if no connection is left after `patience`, and returns whether that is so.
+    async fn drain_without_loss(&self, _address: IpAddr, _patience: Duration) -> bool {
+        true
+    }
 
     /// Removes the address now.
     ///
@@ -65,6 +70,25 @@ impl Kernel {
 
     fn guard(&self, address: IpAddr) -> Arc<tokio::sync::Mutex<Option<Child>>> {
         Arc::clone(locked(&self.guards).entry(address).or_default())
+    }
+
+    /// Defers new connections, and returns whether the open ones have ended in time.
+    async fn defer_and_wait(&self, address: IpAddr, limit: Duration) -> bool {
+        locked(&self.draining).push(address);
+        self.update_filters().await;
+        let closed = async {
+            sleep(DRAIN_POLL).await;
+            while is_in_use(address).await {
+                sleep(DRAIN_POLL).await;
+            }
+        };
+        timeout(limit, closed).await.is_ok()
+    }
+
+    async fn accept_new(&self, address: IpAddr) {
+        if locked(&self.draining).extract_if(.., |other| *other == address).count() > 0 {
+            self.update_filters().await;
+        }
     }
 
     async fn update_filters(&self) {
@@ -115,15 +139,19 @@ impl Interfaces for Kernel {
     }
 
     async fn drain(&self, address: IpAddr) {
-        locked(&self.draining).push(address);
-        self.update_filters().await;
-        let closed = async {
-            sleep(DRAIN_POLL).await;
-            while spawn_blocking(move || connections::any_open(address)).await.unwrap_or(false) {
-                sleep(DRAIN_POLL).await;
-            }
-        };
-        let _in_time = timeout(DRAIN_TIMEOUT, closed).await;
+        let _in_time = self.defer_and_wait(address, DRAIN_TIMEOUT).await;
+    }
+
+    async fn drain_without_loss(&self, address: IpAddr, patience: Duration) -> bool {
+        // New connections are delayed only if there is a chance.
+        if patience.is_zero() && is_in_use(address).await {
+            return false;
+        }
+        let is_drained = self.defer_and_wait(address, patience.max(DRAIN_POLL * 3)).await;
+        if !is_drained {
+            self.accept_new(address).await;
+        }
+        is_drained
     }
 
     async fn remove(&self, address: IpAddr) -> io::Result<()> {
@@ -132,11 +160,13 @@ impl Interfaces for Kernel {
             child.kill().await?;
         }
         spawn_blocking(move || floating::remove(address)).await??;
-        if locked(&self.draining).extract_if(.., |other| *other == address).count() > 0 {
-            self.update_filters().await;
-        }
+        self.accept_new(address).await;
         Ok(())
     }
+}
+
+async fn is_in_use(address: IpAddr) -> bool {
+    spawn_blocking(move || connections::any_open(address)).await.unwrap_or(false)
 }
 
 /// Gives a guard its next deadline. The error is what the guard has said before it ended.

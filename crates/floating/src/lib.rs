@@ -17,8 +17,9 @@ use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::Annotation;
-use flocker_gossip::model::{Availability, Voters};
+use flocker_gossip::model::{Availability, Transport, Voters};
 use flocker_placement::repair::Presence;
+use flocker_records::view::networks_of;
 use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -50,6 +51,17 @@ pub(crate) fn read(cx: &Context, address: IpAddr) -> Option<Floating> {
 
 pub fn all(cx: &Context) -> Vec<Floating> {
     ADDRESS.keys(&cx.map_view()).filter_map(|address| read(cx, address)).collect()
+}
+
+/// How many routes lead to a service that runs on this node.
+pub(crate) fn count_local_routes(cx: &Context) -> usize {
+    let mut local = BTreeSet::from_iter(locked(&cx.services.instances).iter().map(|it| it.service));
+    local.extend(cx.network.report.borrow().endpoints.iter().map(|endpoint| endpoint.service));
+    cx.map_view().routes().filter(|route| local.contains(&route.service)).count()
+}
+
+pub(crate) fn has_udp_routes(cx: &Context) -> bool {
+    networks_of(&cx.map_view()).published().any(|(.., port)| port.transport == Transport::Udp)
 }
 
 /// The voters for a lease of this node. `None` while too few nodes respond.

@@ -1,6 +1,7 @@
 //! Floating addresses: what the map stores, and the decisions that follow from it. Pure. The map only says
 //! who should ask for an address's lease, and when; its voters decide who holds it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -72,6 +73,9 @@ pub struct Report {
     pub serves: bool,
     /// Why its last command failed.
     pub error: Option<String>,
+    /// How many routes lead to a service on this node. Release 0.4 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) local_routes: Option<usize>,
 }
 
 impl Report {
@@ -87,6 +91,7 @@ impl Report {
             holds: false,
             serves: false,
             error: None,
+            local_routes: None,
         }
     }
 }
@@ -200,6 +205,19 @@ impl Floating {
         fitness >= Fitness::Unable || (fitness >= Fitness::Degraded && has_successor)
     }
 
+    /// How many routes a node serves itself. All count as equal unless all nodes order themselves by that.
+    fn local_routes(&self, node: StoreId) -> usize {
+        let of = |node| self.reports.get(node)?.local_routes;
+        of(&node).filter(|_| self.live.iter().all(|node| of(node).is_some())).unwrap_or(0)
+    }
+
+    /// Whether fewer requests would cross a link if this holder gave the address up. A provider's command
+    /// interrupts an address for too long to be run for that.
+    pub(crate) fn prefers_another(&self, me: StoreId) -> bool {
+        let is_better = |node: &StoreId| self.local_routes(*node) > self.local_routes(me);
+        self.spec.command.is_none() && self.fitter_than(Fitness::Cordoned).iter().any(is_better)
+    }
+
     /// Whether stopping this node could interrupt the address, or a handover of it.
     pub fn depends_on(&self, node: StoreId) -> bool {
         let has_held = self.reports.get(&node).is_some_and(|report| report.won.is_some());
@@ -225,7 +243,12 @@ impl Floating {
         if !is_vacant || fitness >= Fitness::Stopping || !self.awaited().is_empty() {
             return None;
         }
-        let order = |node, fitness| (Some(node) == last, fitness, !voters.contains(&node), node);
+        // After a failure a voter goes first, because it learns of that sooner.
+        let is_planned = last.is_none_or(|node| self.live.contains(&node)) && !lease.silent;
+        let order = |node, fitness| {
+            let (is_late, routes) = (!voters.contains(&node), Reverse(self.local_routes(node)));
+            (Some(node) == last, fitness, is_late && !is_planned, routes, is_late, node)
+        };
         let mut ahead = self.fitter_than(Fitness::Stopping);
         ahead.retain(|node| {
             *node != me && order(*node, self.reports[node].fitness) < order(me, fitness)

@@ -6,6 +6,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 pub mod conntrack;
+pub(crate) mod frames;
 pub(crate) mod links;
 mod namespace;
 pub mod netlink;

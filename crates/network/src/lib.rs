@@ -4,8 +4,8 @@
 //! ```text
 //!   container ── veth ── router ── uplink ── Docker's bridge ── outside
 //!       │                 │   └── TUN ── agent ── QUIC ── other routers
-//!     shim                └── queued SYNs ── agent: route, proxy, wait or refuse
-//!   (DNS, Docker API)
+//!     shim                ├── VXLAN ── other routers on a trusted network
+//!   (DNS, Docker API)     └── queued SYNs ── agent: route, proxy, wait or refuse
 //! ```
 //!
 //! The agent builds a [`Directory`]. Names, firewall rules and verdicts are pure functions of it.
@@ -27,6 +27,7 @@ pub mod router;
 pub mod rules;
 pub mod runtime_file;
 pub mod source_routes;
+pub mod trusted;
 pub mod tunnel;
 
 pub use directory::{Details, Directory, Endpoint, Service, State};

@@ -25,8 +25,10 @@ use crate::{Directory, Range};
 mod ambassador;
 mod ipv6;
 pub mod sandbox;
+mod vxlan;
 
 pub use ipv6::BridgeIpv6;
+pub use vxlan::Vxlan;
 
 const TUNNEL_MTU: u32 = 65_535;
 /// A new namespace inherits these from the node, whose values would break the router.
@@ -207,6 +209,8 @@ impl Router {
     /// If the kernel lacks a feature, or the process a privilege.
     pub fn open(existing: Option<Namespace>) -> io::Result<Self> {
         let namespace = existing.map_or_else(Self::create, Ok)?;
+        // Those of an earlier agent would still accept packets, perhaps from a node that has since been removed.
+        Links::of(&namespace)?.remove_vxlans();
         let needs = |module: &'static str| {
             move |error| {
                 io::Error::other(format!("the kernel module {module} is not available: {error}"))

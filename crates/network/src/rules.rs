@@ -3,27 +3,35 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use flocker_base::ServiceId;
+use flocker_base::{ServiceId, StoreId};
 use flocker_model::Link;
 
 use crate::router::Interface;
+use crate::trusted::{ROUTER_ADDRESSES, device_name};
 use crate::{Directory, Range, Service};
 
 pub(crate) const PROXY_PORT: u16 = 61_900;
 pub(crate) const OUTGOING_QUEUE: u8 = 1;
+/// Keeps a packet in the tunnel.
+pub(crate) const OVERSIZE_MARK: u32 = 4;
 /// The flows that each container may add while the router's table is more than half full.
 const MAX_FLOWS_WHEN_CROWDED: u32 = 2048;
 
 /// The rules that never change. Marks 1 to 3 are the values of [`crate::admission::Verdict`].
 ///
-/// Proxied connections are not tracked. A packet that leaves by the tunnel through which it came has no
-/// container; a SYN is dropped, because its repetition may find one.
+/// Proxied connections are not tracked. A packet that comes from another node and would leave for one has no
+/// container; a SYN is dropped, because its repetition may find one. Only routers connect to a router's own address.
 const FIXED: [(&str, &str); 4] = [
     (
         "raw",
         "\
 :local -
 :verdict -
+:from-peer -
+-A PREROUTING -i vx+ -g from-peer
+-A from-peer -s 248.0.0.0/6 -d 248.0.0.0/6 -j CT --notrack
+-A from-peer -j senders
+-A PREROUTING -i tunnel -s 248.0.0.0/6 -d 248.0.0.0/6 -j CT --notrack
 -A PREROUTING -i c+ -p tcp --syn -g verdict
 -A PREROUTING -i c+ -m socket --transparent -j local
 -A verdict -m mark --mark 1 -j local
@@ -39,6 +47,7 @@ const FIXED: [(&str, &str); 4] = [
         "\
 -A PREROUTING -p tcp --syn -m mark --mark 1 -j TPROXY --on-ip 127.0.0.1 --on-port 61900
 -A PREROUTING -i c+ -m conntrack --ctstate NEW -j outgoing
+-A PREROUTING -i c+ ! -p tcp -j oversize
 ",
     ),
     (
@@ -54,10 +63,16 @@ const FIXED: [(&str, &str); 4] = [
         "filter",
         "\
 :refuse -
+:stray -
+:routers -
 -A refuse -p tcp -j REJECT --reject-with tcp-reset
 -A refuse -j DROP
--A FORWARD -i tunnel -o tunnel -p tcp --syn -j DROP
--A FORWARD -i tunnel -o tunnel -j refuse
+-A stray -p tcp --syn -j DROP
+-A stray -j refuse
+-A FORWARD -i vx+ -o c+ -j ACCEPT
+-A FORWARD -i vx+ -j stray
+-A FORWARD -i tunnel -o tunnel -j stray
+-A FORWARD -i tunnel -o vx+ -j stray
 -A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
 -A FORWARD -m mark --mark 3 -j refuse
 -A FORWARD -i tunnel -o c+ -j ACCEPT
@@ -69,6 +84,11 @@ const FIXED: [(&str, &str); 4] = [
 -A FORWARD -o uplink -j REJECT --reject-with icmp-net-unreachable
 -A FORWARD -j refuse
 -A INPUT -m mark --mark 3 -j refuse
+-A INPUT -d 248.0.0.0/6 -p tcp --syn -j routers
+-A INPUT -i vx+ ! -d 248.0.0.0/6 -j DROP
+-A routers -i vx+ -s 248.0.0.0/6 -j ACCEPT
+-A routers -i tunnel -s 248.0.0.0/6 -j ACCEPT
+-A routers -j refuse
 ",
     ),
 ];
@@ -98,6 +118,10 @@ pub struct Rules {
     policy: Vec<String>,
     /// The members of each network that a local container is in.
     networks: Vec<Vec<String>>,
+    /// The addresses that only one node may send from over VXLAN.
+    senders: Vec<String>,
+    /// Marks the datagrams that VXLAN cannot carry.
+    oversize: Vec<String>,
 }
 
 impl Rules {
@@ -163,6 +187,7 @@ impl Rules {
             rules.translations.entry(address).or_default();
             rules.destination(address, id, service);
         }
+        rules.policy.push(format!("-i c+ ! -o uplink -d {ROUTER_ADDRESSES} -j refuse"));
         // Only a source route leads an outside address anywhere but to the uplink.
         rules.policy.push(format!("-i c+ ! -o uplink ! -d {range} -j ACCEPT"));
         rules.marks = rules.translations.keys().copied().map(mark_flows).collect();
@@ -187,6 +212,20 @@ impl Rules {
         self.outgoing.push(format!(
             "-i {} ! -d {} -m conntrack ! --ctstatus CONFIRMED -j NFQUEUE --queue-num {OUTGOING_QUEUE} --queue-bypass",
             interface.name, self.range
+        ));
+    }
+
+    /// Drops the packets from this address that any other node sends over VXLAN.
+    pub fn restrict_sender(&mut self, address: Ipv4Addr, node: StoreId) {
+        self.senders.push(format!("-s {address} ! -i {} -j DROP", device_name(node)));
+    }
+
+    /// Keeps larger datagrams in the tunnel. TCP adapts to an MTU without a loss, and other protocols do not.
+    pub fn limit_vxlan(&mut self, mtu: u32) {
+        self.oversize.push(format!(
+            "-d {} -m length --length {}: -j MARK --set-mark {OVERSIZE_MARK}",
+            self.range,
+            mtu + 1
         ));
     }
 
@@ -277,7 +316,9 @@ impl Rules {
     fn chains(&self, networks: usize) -> Vec<(&str, String, Option<&Vec<String>>)> {
         let named = [
             ("raw", "syn", &self.syn),
+            ("raw", "senders", &self.senders),
             ("mangle", "outgoing", &self.outgoing),
+            ("mangle", "oversize", &self.oversize),
             ("nat", "aliases", &self.aliases),
             ("nat", "marks", &self.marks),
             ("filter", "limit", &self.limit),

@@ -236,6 +236,28 @@ impl ProxyConfig {
 }
 
 impl TrustedNet {
+    /// The same network, written with its first address.
+    #[must_use]
+    pub fn normalized(self) -> Self {
+        let address = match self.address {
+            IpAddr::V4(address) => {
+                let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0);
+                IpAddr::V4((address.to_bits() & mask).into())
+            }
+            IpAddr::V6(address) => {
+                let mask = u128::MAX.checked_shl(128 - u32::from(self.prefix)).unwrap_or(0);
+                IpAddr::V6((address.to_bits() & mask).into())
+            }
+        };
+        Self { address, ..self }
+    }
+
+    /// Whether all of its addresses lie within the other network.
+    #[must_use]
+    pub fn is_within(&self, other: &Self) -> bool {
+        self.prefix >= other.prefix && other.contains(self.address)
+    }
+
     /// Whether the address lies within the network.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {

@@ -332,7 +332,7 @@ impl Shared {
                 if !gate.wants(&probe) {
                     return;
                 }
-                match route.pool().connect(None).await {
+                match route.pool().connect(crate::upstream::pool::Source::default()).await {
                     Ok(upstream) => {
                         if is_reusable {
                             upstream.give_back(route);

@@ -16,9 +16,11 @@ use tokio_util::sync::CancellationToken;
 use crate::codec::http_headers::Origin;
 use crate::codec::proxy_protocol;
 use crate::context::Shared;
-use crate::http::connection::{FIRST_BYTES, PARTING, serve_one};
+use crate::http::connection::{FIRST_BYTES, PARTING, serve_one, serve_session};
 use crate::http::h2::{self, Spoken};
+use crate::http::session::Session;
 use crate::io::connection_limits::{ConnectionLimits, ConnectionSlot};
+use crate::io::peer_socket::PeerSocket;
 use crate::io::rewind::Rewind;
 use crate::io::stream::Stream;
 use crate::protocol::{self, session};
@@ -130,7 +132,7 @@ fn spawn_client(
     tasks: &mut JoinSet<()>,
     shared: &Arc<Shared>,
     protocols: &Arc<protocol::State>,
-    (stream, from, kind, place): (TcpStream, SocketAddr, PortKind, ConnectionSlot),
+    (stream, from, kind, mut place): (TcpStream, SocketAddr, PortKind, ConnectionSlot),
     shutdown: &CancellationToken,
 ) {
     let (shared, protocols, shutdown) =
@@ -141,12 +143,15 @@ fn spawn_client(
     let moved = stream.into_std();
     let serving = async move {
         let _desk = desk;
-        match moved.and_then(TcpStream::from_std) {
-            Ok(stream) => {
-                serve_client(shared, &protocols, stream, from, kind, place, shutdown).await;
-            }
-            Err(error) => tracing::debug!(%error, %from, "client connection lost"),
-        }
+        let opening = Box::pin(async {
+            let stream = moved.and_then(TcpStream::from_std);
+            let stream =
+                stream.inspect_err(|error| tracing::debug!(%error, "client connection lost"));
+            serve_client(shared, &protocols, stream.ok()?, from, kind, &mut place, &shutdown).await
+        });
+        // Most idle connections are HTTP/1.1, and hold only what this needs.
+        let Some((session, stream)) = opening.await else { return };
+        serve_session(session, stream, &shutdown).await;
     };
     tasks.spawn_on(serving, &runtime);
 }
@@ -176,6 +181,23 @@ pub(crate) async fn serve_forwarded(shared: Arc<Shared>, from: StoreId, stream: 
     }
 }
 
+/// The same for a peer's TCP connection, on the worker thread that has the fewest.
+pub(crate) async fn serve_forwarded_socket(shared: Arc<Shared>, from: StoreId, stream: TcpStream) {
+    if !shared.context.files.has_room_for_upstream(&stream) {
+        return;
+    }
+    let (desk, moved) = (shared.workers.desk(), stream.into_std());
+    let serving = async move {
+        if let Ok(stream) = moved.and_then(TcpStream::from_std) {
+            serve_forwarded(shared, from, PeerSocket::boxed(stream)).await;
+        }
+    };
+    // Dropping the set ends the connection.
+    let mut task = JoinSet::new();
+    task.spawn_on(serving, &desk.runtime);
+    task.join_next().await.into_iter().for_each(note_end);
+}
+
 /// Reads enough of a stream to see which HTTP it is.
 async fn beginning(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let mut said = BytesMut::with_capacity(FIRST_BYTES);
@@ -187,25 +209,25 @@ async fn beginning(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     Ok(said.freeze())
 }
 
+/// Serves a connection to its end, unless it is HTTP/1.1. That is returned with its session.
 async fn serve_client(
     shared: Arc<Shared>,
     protocols: &protocol::State,
-    stream: TcpStream,
+    mut stream: TcpStream,
     from: SocketAddr,
     kind: PortKind,
-    mut place: ConnectionSlot,
-    shutdown: CancellationToken,
-) {
+    place: &mut ConnectionSlot,
+    shutdown: &CancellationToken,
+) -> Option<(Arc<Session>, TcpStream)> {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, %from, "the client disconnected immediately");
-        return;
+        return None;
     }
-    let mut stream = stream;
     let from = match told_address(&shared, &mut stream, from, kind).await {
         Ok(from) => from,
         Err(error) => {
             tracing::warn!(%from, %error, "refused a connection without a valid PROXY protocol header");
-            return;
+            return None;
         }
     };
     // A service's own connections are as many as it likes.
@@ -213,72 +235,72 @@ async fn serve_client(
     {
         // A socket that has come to another thread can't be written to at once.
         let _in_time = tokio::time::timeout(PARTING, stream.writable()).await;
-        return turn_away(&shared, &stream, from, kind);
+        turn_away(&shared, &stream, from, kind);
+        return None;
     }
-    let origin = Origin::client(from, &shared.config.forwarded);
+    let origin =
+        Origin::client(from, &shared.config.forwarded).with_cleartext(kind != PortKind::Tls);
     // Boxed but for the commonest: every connection would be as large as the largest of them.
     match kind {
-        PortKind::Http => serve_http(shared, origin, stream, &shutdown).await,
+        PortKind::Http => return open_http(shared, origin, stream, shutdown).await,
         PortKind::Published(service, port) => {
             let (target, early) = ((service, port), Bytes::new());
-            Box::pin(published::carry(shared, target, origin, stream, early, &shutdown)).await;
+            Box::pin(published::carry(shared, target, origin, stream, early, shutdown)).await;
         }
-        PortKind::Tls => Box::pin(tls::serve_tls(shared, origin, stream, &shutdown)).await,
+        PortKind::Tls => Box::pin(tls::serve_tls(shared, origin, stream, shutdown)).await,
         PortKind::Port(port) => {
             if let Some(listing) = shared.callers(port) {
-                let serving =
-                    protocol::serve(shared, protocols, listing, origin, stream, &shutdown);
-                return Box::pin(serving).await;
+                // The node may end the client's TLS or SSH later.
+                let origin = origin.with_cleartext(false);
+                Box::pin(protocol::serve(shared, protocols, listing, origin, stream, shutdown))
+                    .await;
+                return None;
             }
             let service = shared.port(port).map(|found| {
                 found.note_connection();
                 found.service
             });
             let way = session::Way::Port;
-            Box::pin(session::serve(shared, service, origin, stream, way, &shutdown)).await;
+            Box::pin(session::serve(shared, service, origin, stream, way, shutdown)).await;
         }
         PortKind::Link(service, port) => {
             let (service, way) = (shared.service(service), session::Way::Link(port));
             let origin = origin.published();
-            Box::pin(session::serve(shared, service, origin, stream, way, &shutdown)).await;
+            Box::pin(session::serve(shared, service, origin, stream, way, shutdown)).await;
         }
     }
+    None
 }
 
-async fn serve_http(
+/// The same for a connection to the HTTP listener.
+async fn open_http(
     shared: Arc<Shared>,
     origin: Origin,
     stream: TcpStream,
     shutdown: &CancellationToken,
-) {
+) -> Option<(Arc<Session>, TcpStream)> {
     let origin = origin.at(published::local_address(&shared, &stream).map(|local| local.ip()));
     let passthrough = tokio::select! {
         biased;
         route = published::passthrough(&shared, &stream) => route,
-        () = shutdown.cancelled() => return,
+        () = shutdown.cancelled() => return None,
     };
     if let Some(route) = passthrough {
-        let service = shared.service(route.service);
-        let way = session::Way::DefaultRoute(route.target);
-        return Box::pin(session::serve(
-            shared,
-            service,
-            origin.published(),
-            stream,
-            way,
-            shutdown,
-        ))
-        .await;
+        let (service, way) =
+            (shared.service(route.service), session::Way::DefaultRoute(route.target));
+        Box::pin(session::serve(shared, service, origin.published(), stream, way, shutdown)).await;
+        return None;
     }
     let spoken = tokio::select! {
         spoken = h2::spoken(&stream, shared.config.header_timeout) => spoken,
-        () = shutdown.cancelled() => return,
+        () = shutdown.cancelled() => return None,
     };
     match spoken {
-        Spoken::Http1 => serve_one(shared, origin, stream, shutdown).await,
+        Spoken::Http1 => return Some((Arc::new(Session::new(shared, origin)), stream)),
         Spoken::Http2 => Box::pin(h2::serve(shared, origin, stream, shutdown)).await,
         Spoken::Nothing => {}
     }
+    None
 }
 
 /// Whose connection it is: the sender's own, unless that is a proxy that says for whom it asks.
@@ -321,5 +343,20 @@ fn note_end(ended: Result<(), tokio::task::JoinError>) {
         && error.is_panic()
     {
         tracing::error!(%error, "a connection handler panicked");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn size_of_result<A, B, C, T>(_: impl FnOnce(A, B, C) -> T) -> usize {
+        size_of::<T>()
+    }
+
+    #[test]
+    fn an_idle_connection_does_not_hold_the_state_of_a_request() {
+        let bytes = size_of_result(serve_session::<TcpStream>) + size_of::<Session>();
+        assert!(bytes <= 900, "{bytes}");
     }
 }

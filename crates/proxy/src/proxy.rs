@@ -201,6 +201,11 @@ impl Proxy {
         self.forwarded(from, stream).await;
     }
 
+    /// The same for a connection from the peer's [`Dial::open_trusted`].
+    pub async fn serve_forwarded_socket(&self, from: StoreId, stream: TcpStream) {
+        listener::serve_forwarded_socket(Arc::clone(&self.shared), from, stream).await;
+    }
+
     /// Holds the requests that come for a service from now on, until [`Proxy::release`].
     pub fn hold(&self, service: ServiceId) {
         self.shared.remembered(service).gate.hold();

@@ -106,7 +106,7 @@ pub(crate) async fn reach(
         session.log(&answer, Some(service));
         return Some(Err(answer));
     }
-    locked(&session.tunnel).take().map(Ok)
+    locked(&session.tunnel).take().map(|boxed| Ok(*boxed))
 }
 
 /// Ends if the client's connection fails while nothing is read from it. One that has merely said all

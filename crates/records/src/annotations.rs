@@ -72,6 +72,8 @@ annotations! {
     /// The cluster's range, if that is not the default.
     NETWORK_RANGE: "network/range" () => Range, TEXT,
         "each node keeps its range until 'flocker network range' sets one";
+    /// A range of nodes' addresses, between which traffic need not be encrypted.
+    NETWORK_TRUST: "network/trust/" String => (), JSON, "the range is not trusted";
     /// The number of that node's pending stop, and the sum of [`STARTS`] when it was asked for.
     PENDING_STOP: "pending-stop/" (ServiceId, StoreId) => (u64, u64), JSON,
         "a start does not cancel the stop";

@@ -20,7 +20,7 @@ pub fn before_round(round: u16) -> Epoch {
 }
 
 /// The newest owner of each container address whose volume has been promoted by force.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners(BTreeMap<Ipv4Addr, (Epoch, StoreId)>);
 
 impl Owners {
@@ -35,6 +35,11 @@ impl Owners {
     /// Whether a container that was started under this epoch has been replaced.
     pub fn is_deposed(&self, address: Ipv4Addr, epoch: Epoch) -> bool {
         self.0.get(&address).is_some_and(|(newest, _)| epoch.generation < newest.generation)
+    }
+
+    /// Each address that only one node may send from, with that node.
+    pub fn senders(&self) -> impl Iterator<Item = (Ipv4Addr, StoreId)> {
+        self.0.iter().map(|(address, (_, node))| (*address, *node))
     }
 
     /// Whether a node may send packets from this address.

@@ -1,12 +1,12 @@
 //! Reviews a change of routes against the map. Every operation that changes routes calls this first, and writes the
 //! annotations no later than its routes.
 
-use flocker_base::Name;
+use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_manifest::route::rules::url;
 use flocker_model::{ProjectSpec, RouteSpec, ServiceSpec};
-pub use flocker_routes_core::review::Authority;
 use flocker_routes_core::review::review;
+pub use flocker_routes_core::review::{Authority, last_restriction};
 use flocker_routes_core::sites::Sites;
 
 use crate::annotations::ROUTE_RULE;
@@ -19,6 +19,8 @@ pub struct RouteChange<'a> {
     pub project: Option<&'a ProjectSpec>,
     /// The services that it creates or redefines.
     pub services: Vec<&'a ServiceSpec>,
+    /// The services that it removes.
+    pub removed_services: Vec<ServiceId>,
     /// The routes that it writes. Each replaces any other with its URL.
     pub written: Vec<&'a RouteSpec>,
     /// The routes of the map that it removes, unless it writes them again.
@@ -37,6 +39,7 @@ impl RouteChange<'_> {
             authority,
             project: None,
             services: Vec::new(),
+            removed_services: Vec::new(),
             written: Vec::new(),
             removed: Vec::new(),
         }
@@ -48,9 +51,11 @@ impl RouteChange<'_> {
         let others = view.routes().map(|route| &route.spec);
         let others = others.filter(|route| !gone.contains(&url(&route.key)));
         let before = sites_of(view);
+        let services = view.services().map(|service| &service.spec);
+        let services = services.filter(|service| !self.removed_services.contains(&service.id));
         let after = Sites::new(
             &mut others.chain(self.written.iter().copied()),
-            &mut view.services().map(|service| &service.spec).chain(self.services.iter().copied()),
+            &mut services.chain(self.services.iter().copied()),
             &mut view.projects().map(|project| &project.spec).chain(self.project),
         );
         let removed = self.removed.iter().map(|route| before.project_of(route.service));

@@ -1,7 +1,7 @@
 //! Lists the containers' addresses, and changes their range.
 
 use flocker_agent::context::Context;
-use flocker_agent::network::range;
+use flocker_agent::network::{range, trust};
 
 use crate::api::{ApiError, NetworkContainer, NetworkStatus, RangeRequest};
 
@@ -12,6 +12,8 @@ pub(super) fn handle(
     change.map_or(Ok(()), |request| range::set(cx, &request.range, request.restart))?;
     let (view, mut status) = (cx.map_view(), NetworkStatus::default());
     status.range = cx.network.range().to_string();
+    status.trusted = trust::ranges(&view).iter().map(ToString::to_string).collect();
+    status.paths = trust::paths(cx);
     for (id, service) in &cx.network.directory.borrow().services {
         let Some(listed) = view.service(id) else { continue };
         for endpoint in &service.endpoints {

@@ -122,6 +122,8 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("backup rm", "-p backup rm VOLUME --yes").after(&["backup set"]),
     operation("route add", "-p route add http://shop.test WEB --replace"),
     operation("route rm", "route rm http://shop.test").after(&["route add"]),
+    operation("network trust", "network trust 10.0.0.0/8"),
+    operation("network untrust", "network untrust 10.0.0.0/8").after(&["network trust"]),
     operation("maintenance on", "-p maintenance on --message later").after(&["route add"]),
     operation("maintenance off", "-p maintenance off").after(&["route add", "maintenance on"]),
     operation("dns add", "dns add shop.test --command set-records"),

@@ -17,6 +17,7 @@ exports: volume export; files: snapshot browse; forecasts: move; https status: h
 https enable: https enable; https disable: https disable; map conflicts: conflict ls; map settle: conflict settle;
 map rename: conflict rename; map quarantine: quarantine ls; map admit: quarantine admit; map drop: quarantine drop;
 map pending: pending ls; map drop-pending: pending drop; moves: move; moves/forced: move; network: network range;
+network/trust: network trust;
 nodes/label: node label; nodes/remove: node rm; notifications list: notify ls; notifications add: notify add;
 notifications remove: notify rm; notifications test: notify test; placement mark: node drain;
 placement rebalance: rebalance; placement set-mode: rebalance; plan: Flocker 1 files; projects: deploy;

@@ -87,6 +87,7 @@ async fn follow(cx: &Arc<Context>, passed: &Notify, applied: &Applied) -> anyhow
     while !cx.docker.answers()
         && cx.network.local().containers.is_empty()
         && peers.borrow().is_empty()
+        && cx.network.router.borrow().is_none()
     {
         drop(tokio::time::timeout(SWEEP, cx.network.woken.notified()).await);
     }
@@ -181,7 +182,12 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
             own.endpoint.number = next.endpoint(own.endpoint.address).map_or(0, |it| it.number);
         }
         cx.network.wake();
-        cx.network.directory.send_replace(Arc::new(next));
+        // The routes come first, because the new directory releases the connections that waited for a move.
+        cx.network.directory.send_modify(|directory| {
+            *directory = Arc::new(next);
+            let vxlan = cx.dialer.trusted().vxlan.clone();
+            vxlan.inspect(|vxlan| vxlan.set_directory(Arc::clone(directory)));
+        });
     }
 }
 
@@ -292,10 +298,13 @@ async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
     loop {
         passed.notified().await;
         let (directory, is_crowded) = (cx.network.directory.borrow().clone(), router.is_crowded());
-        if inputs.as_ref().is_some_and(|(known, local, was_crowded)| {
+        let vxlan = cx.dialer.trusted().vxlan.clone();
+        let limits =
+            (is_crowded, locked(&cx.network.owners).clone(), vxlan.and_then(|it| it.mtu()));
+        if inputs.as_ref().is_some_and(|(known, local, known_limits)| {
             Arc::ptr_eq(known, &directory)
                 && *local == *cx.network.local()
-                && *was_crowded == is_crowded
+                && *known_limits == limits
         }) {
             continue;
         }
@@ -309,6 +318,9 @@ async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
             next.isolate(&joined.interface);
         }
         local.ambassadors.keys().for_each(|id| next.admit_ambassador(&directory, *id));
+        let (_, owners, vxlan_mtu) = &limits;
+        owners.senders().for_each(|(address, node)| next.restrict_sender(address, node));
+        vxlan_mtu.inspect(|mtu| next.limit_vxlan(*mtu));
         let routing = self_routing(cx);
         for (own, joined) in attached.clone().filter(|(_, joined)| !joined.is_sandboxed) {
             let own = own.endpoint.service;
@@ -325,8 +337,8 @@ async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
             .and_then(|()| cx.network.save(&local, &directory));
         let failure =
             outcome.err().map(|error| format!("cannot configure the containers' router: {error}"));
-        (rules, inputs) =
-            failure.is_none().then_some((next, (directory, local, is_crowded))).unzip();
+        (rules, inputs) = failure.is_none().then_some((next, (directory, local, limits))).unzip();
+        cx.network.has_rules.send_replace(failure.is_none());
         let (_, previous) = cx.network.installed.send_replace((shims, failure.clone()));
         if let Some(why) = failure {
             if previous.as_ref() != Some(&why) {

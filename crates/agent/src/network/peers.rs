@@ -134,6 +134,9 @@ async fn route_packets(cx: Arc<Context>) -> anyhow::Result<()> {
     let next_hop = |from, to| {
         let directory = cx.network.directory.borrow();
         let is_inside = directory.range.contains(to);
+        if !is_inside && let Some(node) = cx.dialer.trusted().routers.get(&to) {
+            return NextHop::Node(*node);
+        }
         let endpoint = if is_inside { directory.endpoint(to) } else { directory.gateway(from, to) };
         match endpoint {
             Some(endpoint) if endpoint.node != cx.me => NextHop::Node(endpoint.node),

@@ -70,10 +70,12 @@ pub enum Capability {
     HeldPorts = 30,
     /// They know neither `forward-auth` and maintenance pages, nor restrictions that are inherited or outlive a route.
     StoredRouteRules = 31,
+    /// They send all packets through the tunnel, whatever range is trusted.
+    Vxlan = 32,
 }
 
 impl Capability {
-    const LAST: Self = Self::StoredRouteRules;
+    const LAST: Self = Self::Vxlan;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -106,6 +108,7 @@ impl Capability {
             Self::StoredRouteRules => {
                 "use 'forward-auth', maintenance, or an added route to a restricted service"
             }
+            Self::Vxlan => "use VXLAN",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,12 +17,14 @@ use flocker_gossip::control::Admission;
 use flocker_gossip::map::Map;
 use flocker_quic::{CloseCode, Connection, Peers, RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
 use super::control_plane::ControlPlane;
 use super::data_thread::DataThread;
 use super::detour::{self, Header};
+use super::trusted_paths::TrustedPaths;
 
 /// Time for a connection to a peer to stand.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
@@ -101,6 +103,7 @@ pub struct DataDialer {
     thread: DataThread,
     /// For each peer without a direct link, the node that passes streams on to it.
     detours: Arc<Mutex<BTreeMap<StoreId, StoreId>>>,
+    trusted: Arc<Mutex<TrustedPaths>>,
 }
 
 impl std::fmt::Debug for DataDialer {
@@ -112,7 +115,12 @@ impl std::fmt::Debug for DataDialer {
 impl DataDialer {
     pub fn new(peers: Peers, plane: &ControlPlane, thread: DataThread) -> Self {
         let (admission, map) = (Arc::clone(&plane.standing.admission), plane.map.clone());
-        Self { peers, admission, map, home: Handle::current(), thread, detours: Arc::default() }
+        let (detours, trusted) = Default::default();
+        Self { peers, admission, map, home: Handle::current(), thread, detours, trusted }
+    }
+
+    pub(crate) fn trusted(&self) -> MutexGuard<'_, TrustedPaths> {
+        locked(&self.trusted)
     }
 
     /// The thread that drives the connections for requests.
@@ -210,6 +218,15 @@ impl flocker_proxy::Dial for DataDialer {
     async fn open(&self, node: StoreId) -> io::Result<Box<dyn flocker_proxy::Stream>> {
         let opening = TokioContext::new(self.open(node, StreamKind::Forward), self.home.clone());
         Ok(Box::new(opening.await?))
+    }
+
+    fn is_trusted(&self, node: StoreId) -> bool {
+        self.trusted().used.contains(&node)
+    }
+
+    async fn open_trusted(&self, node: StoreId) -> io::Result<TcpStream> {
+        let vxlan = self.trusted().vxlan.clone().ok_or(io::ErrorKind::NetworkDown)?;
+        vxlan.connect(node).await
     }
 
     async fn open_udp(&self, node: StoreId) -> io::Result<Box<dyn flocker_proxy::Stream>> {

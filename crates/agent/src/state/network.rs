@@ -1,6 +1,6 @@
 //! This node's router and the containers that are attached to it, and what its peers report of theirs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
@@ -20,6 +20,7 @@ use flocker_gossip::model::NetworkMode;
 use flocker_network::kernel::{self, Namespace, sockets};
 use flocker_network::neighbours::{Plan, Survey};
 use flocker_network::router::Router;
+use flocker_network::trusted::Mac;
 use flocker_network::{Directory, Endpoint, Range, Service, runtime_file};
 use flocker_proxy::BackendNetwork;
 use flocker_records::annotations::NETWORK_RANGE;
@@ -45,6 +46,21 @@ pub struct Report {
     pub routes: Vec<(Ipv4Addr, u8)>,
     /// Docker's own containers on the cluster's networks, each with its endpoint.
     pub neighbours: Vec<Service>,
+    /// Present while the node's address is in a trusted range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vxlan: Option<VxlanReport>,
+}
+
+/// A node's paths on a trusted network.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VxlanReport {
+    /// `None` if it cannot use VXLAN at all.
+    pub mac: Option<Mac>,
+    /// The peers whose paths are in use.
+    pub used: BTreeSet<StoreId>,
+    /// Why it lacks a device.
+    pub failure: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +149,8 @@ pub struct NetworkState {
     pub peers: watch::Sender<BTreeMap<StoreId, (u64, Report)>>,
     /// The shims of the containers in the last attempt to install rules, and its failure.
     pub installed: watch::Sender<(Vec<u32>, Option<String>)>,
+    /// Whether that attempt succeeded.
+    pub(crate) has_rules: watch::Sender<bool>,
     pub primaries: Mutex<Vec<Primary>>,
     /// The ports on which starting instances have yet to serve, by the engine's ids.
     pub(crate) awaited_ports: Mutex<Vec<(ServiceId, u16)>>,
@@ -156,6 +174,7 @@ impl NetworkState {
             report: watch::Sender::default(),
             peers: watch::Sender::default(),
             installed: watch::Sender::default(),
+            has_rules: watch::Sender::default(),
             awaited_ports: Mutex::default(),
             primaries: Mutex::default(),
             owners: Mutex::default(),

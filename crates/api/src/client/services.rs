@@ -15,7 +15,7 @@ use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
 use crate::secrets::{SecretReply, SecretRequest};
 use crate::services::{PlanReply, ServiceEvent, ServiceReply, ServiceRequest};
-use crate::{NetworkStatus, RangeRequest};
+use crate::{NetworkStatus, RangeRequest, TrustRequest};
 use crate::{Promoted, ReplaceRequest};
 use flocker_manifest::Deployment;
 
@@ -69,6 +69,14 @@ impl Client {
         let (method, effect) =
             change.map_or((Method::GET, Effect::Reads), |_| (Method::POST, Effect::Changes));
         self.call(method, "/v1/network", change, effect).await
+    }
+
+    /// Trusts a range of nodes' addresses, or takes that back.
+    ///
+    /// # Errors
+    /// If the range is invalid, or public without `force`.
+    pub async fn trust_network(&self, request: &TrustRequest) -> Result<NetworkStatus, ApiError> {
+        self.call(Method::POST, "/v1/network/trust", Some(request), Effect::Changes).await
     }
 
     /// What a move would take.

@@ -54,6 +54,7 @@ const ADMIN: &[(&str, &str)] = &[
     ("POST", "/v1/addresses"),
     ("POST", "/v1/notifications"),
     ("POST", "/v1/network"),
+    ("POST", "/v1/network/trust"),
     ("POST", "/v1/replacements"),
     ("POST", "/v1/routes"),
     ("POST", "/v1/moves"),

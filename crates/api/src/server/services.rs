@@ -36,6 +36,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/v1/dns", post(dns))
         .route("/v1/maintenance", post(maintenance))
         .route("/v1/network", get(network).post(set_range))
+        .route("/v1/network/trust", post(trust_network))
         .route("/v1/replacements", post(replace))
         .route("/v1/routes", post(route))
         .route("/v1/forecasts", post(forecast))
@@ -84,6 +85,13 @@ async fn network(State(server): Shared) -> Response {
 async fn set_range(State(server): Shared, request: Request) -> Response {
     match server.body(request).await {
         Ok(body) => answer(server.within_deadline(server.operations.network(Some(body))).await),
+        Err(error) => answer::<Envelopeless>(Err(error)),
+    }
+}
+
+async fn trust_network(State(server): Shared, request: Request) -> Response {
+    match server.body(request).await {
+        Ok(body) => answer(server.within_deadline(server.operations.trust_network(body)).await),
         Err(error) => answer::<Envelopeless>(Err(error)),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
-use flocker_manifest::route::rules::{Address, Rules};
+use flocker_manifest::route::rules::{Address, Rule, Rules};
 use flocker_plan::deploy::project::set_of;
 use flocker_plan::model::Decode as _;
 use flocker_protocol::backup::Policy;
@@ -228,7 +228,16 @@ impl Selected {
             return Err(ApiError::new(ErrorCode::Usage, text)
                 .hint("restore single volumes with --as instead"));
         }
-        saved.route_rules.clear();
+        // The copy has none of these URLs, but the routes that are added to it inherit their restrictions.
+        for (url, stored) in std::mem::take(&mut saved.route_rules) {
+            let own = saved.services.iter_mut().find(|own| own.spec.name == stored.service);
+            let Some(own) = own.filter(|_| stored.rule.restricts()) else { continue };
+            let mut rules = Rules::of(own.spec.options());
+            if !rules.0.get(&url).is_some_and(Rule::restricts) {
+                rules.0.insert(url, stored.rule);
+                rules.store(&mut own.spec.engine);
+            }
+        }
         let prefix = Prefix(project);
         saved.projects.iter_mut().try_for_each(|project| prefix.project(project))?;
         let own = BTreeSet::from_iter(saved.service_specs().map(|service| service.name.clone()));

@@ -1,6 +1,6 @@
 //! `flocker route`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_api::{
     ApiError, ChangeKind, ErrorCode, RouteChanged, RouteList, RouteRequest, RouteStatus, Schema,
@@ -36,13 +36,19 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
         }
     };
     let client = context.client(CHANGING);
-    let before = match &request {
-        RouteRequest::Remove { .. } if !context.json() && !context.quiet() => {
-            unless_interrupted(context.client(READING).status_report(), NOTHING_CHANGED).await.ok()
-        }
-        _ => None,
-    };
+    let before =
+        unless_interrupted(context.client(READING).status_report(), NOTHING_CHANGED).await.ok();
     let done = unless_interrupted(client.route(&request), MAY_GO_ON).await?;
+    if done.change != ChangeKind::Unchanged
+        && let Ok(after) = context.client(READING).status_report().await
+    {
+        let is_added = done.change != ChangeKind::Removed && !context.json() && !context.quiet();
+        let kept = restrictions_below(&done.route, &after).into_iter().filter(|_| is_added);
+        for note in kept.chain(before.iter().flat_map(|before| opened(&done.route, before, &after)))
+        {
+            output::note(&format!("note: {}", values::clean(&note)));
+        }
+    }
     if context.json() {
         return output::document(done);
     }
@@ -53,13 +59,6 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
     if let RouteRequest::Add { service, told: None, .. } = &request {
         note_hidden_client(context, &route, service).await;
     }
-    if change != ChangeKind::Unchanged
-        && let Ok(after) = context.client(READING).status_report().await
-    {
-        for note in access_notes(&route, before.as_ref(), &after) {
-            output::note(&format!("note: {}", values::clean(&note)));
-        }
-    }
     let route = values::clean(&route);
     let to = service.map_or_else(|| "a removed service".to_owned(), |it| it.to_string());
     output::result(&match change {
@@ -69,35 +68,46 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
     })
 }
 
-/// Who can reach an added route, or what the removal of one has opened. Only a removal has a status from `before`.
-fn access_notes(route: &str, before: Option<&StatusReport>, after: &StatusReport) -> Vec<String> {
+/// Who can reach an added route.
+fn restrictions_below(route: &str, status: &StatusReport) -> Vec<String> {
     let Some(address) = Address::of_url(route) else { return Vec::new() };
-    let Some(before) = before else {
-        let is_below = |url: &str| Address::of_url(url).is_some_and(|own| address.covers(&own));
-        let rules =
-            after.route_rules.iter().filter(|(url, rule)| is_below(url) && rule.restricts());
-        let closed = after.closed_paths.keys().filter(|url| is_below(url));
-        let closed =
-            closed.map(|url| format!("{url} stays closed; to open it: flocker route rm {url}"));
-        return rules
-            .map(|(url, rule)| format!("{url} is restricted: {rule}"))
-            .chain(closed)
-            .collect();
+    let is_below = |url: &str| Address::of_url(url).is_some_and(|own| address.covers(&own));
+    let rules = status.route_rules.iter().filter(|(url, rule)| is_below(url) && rule.restricts());
+    let closed = status.closed_paths.keys().filter(|url| is_below(url));
+    let closed =
+        closed.map(|url| format!("{url} stays closed; to open it: flocker route rm {url}"));
+    rules.map(|(url, rule)| format!("{url} is restricted: {rule}")).chain(closed).collect()
+}
+
+/// The longest of these URLs that covers an address.
+fn nearest<'a>(urls: impl Iterator<Item = &'a String>, address: Address<'_>) -> Option<&'a String> {
+    let all = urls.filter_map(|url| Some((Address::of_url(url)?, url)));
+    let covering = all.filter(|(own, _)| own.covers(&address));
+    covering.max_by_key(|(own, _)| (own.host == address.host, own.path.len())).map(|(_, url)| url)
+}
+
+fn is_restricted(status: &StatusReport, address: Address<'_>) -> bool {
+    let routes = status.status.routes.iter().map(|own| &own.route);
+    let urls = routes.chain(status.route_rules.keys()).chain(status.closed_paths.keys());
+    nearest(urls, address).is_some_and(|url| {
+        status.closed_paths.contains_key(url)
+            || status.route_rules.get(url).is_some_and(Rule::restricts)
+    })
+}
+
+/// What a change of one route has opened.
+fn opened(route: &String, before: &StatusReport, after: &StatusReport) -> Vec<String> {
+    let known = before.route_rules.keys().chain(before.closed_paths.keys());
+    let note = |url: &String| {
+        let address = Address::of_url(url)?;
+        let serving = nearest(after.status.routes.iter().map(|own| &own.route), address)?;
+        let service = &after.status.routes.iter().find(|own| own.route == *serving)?.service;
+        let is_open = after.route_rules.get(serving).is_none_or(Rule::is_open);
+        (is_open && is_restricted(before, address) && !is_restricted(after, address)).then(|| {
+            format!("{url} is no longer restricted: every client reaches service {service} there")
+        })
     };
-    let was_restricted = before.closed_paths.contains_key(route)
-        || before.route_rules.get(route).is_some_and(Rule::restricts);
-    let routes =
-        after.status.routes.iter().filter_map(|own| Some((Address::of_url(&own.route)?, own)));
-    let covering = routes.filter(|(own, _)| own.covers(&address));
-    let next = covering.max_by_key(|(own, _)| (own.host == address.host, own.path.len()));
-    let open = next.filter(|(_, own)| after.route_rules.get(&own.route).is_none_or(Rule::is_open));
-    let note = |(_, own): (_, &RouteStatus)| {
-        format!(
-            "{route} is no longer restricted: every client reaches service {} there",
-            own.service
-        )
-    };
-    Vec::from_iter(open.filter(|_| was_restricted).map(note))
+    BTreeSet::from_iter(known.chain([route])).into_iter().filter_map(note).collect()
 }
 
 /// Refuses to send rules to an agent that would store them and go on serving the unrestricted routes.

@@ -92,3 +92,22 @@ pub(crate) fn network_ls() -> String {
 pub(crate) fn network_range() -> String {
     page(&[("Avoid a company's 172.16.0.0/12:", "flocker network range 10.208.0.0/14")], &[NoAgent])
 }
+
+pub(crate) const NETWORK_TRUST: &str = "\
+Send traffic between the nodes in a range unencrypted, at the kernel's speed.
+
+Containers' packets and forwarded requests then travel over VXLAN, on UDP port
+4526. Any machine in the range can read and forge them, as on Swarm's default
+overlay. This suits a private network, WireGuard or Tailscale.
+
+Gossip, leases, secrets, snapshots and requests that arrived over TLS stay
+encrypted. Two nodes keep the encrypted tunnel while VXLAN does not work between
+them. No container restarts.";
+
+pub(crate) fn network_trust() -> String {
+    page(&[("Trust a private network:", "flocker network trust 10.0.0.0/24")], &[NoAgent])
+}
+
+pub(crate) fn network_untrust() -> String {
+    page(&[("Encrypt it again:", "flocker network untrust 10.0.0.0/24")], &[NoAgent, NotFound])
+}

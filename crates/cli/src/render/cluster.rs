@@ -39,6 +39,7 @@ pub fn status_with(report: &StatusReport, section: &str, style: &Style) -> Strin
         }
     }
     text.push_str(&super::addresses::section(&report.addresses, style));
+    text.push_str(&super::network::paths(&report.paths, style));
     trash(&mut text, status, style);
     operations(&mut text, status, style);
     next(&mut text, status);

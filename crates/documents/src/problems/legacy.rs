@@ -37,6 +37,7 @@ impl From<Status> for StatusReport {
             maintenance: Vec::new(),
             primaries: BTreeMap::new(),
             log_directories: Vec::new(),
+            paths: Vec::new(),
             addresses: Vec::new(),
         }
     }

@@ -127,3 +127,24 @@ fn voters_are_local_and_an_outage_does_not_reduce_them() {
     assert_eq!(voters(2, 5), None);
     assert_eq!(voters(2, 2), Some([store(0)].into()));
 }
+
+#[test]
+fn the_node_with_the_most_routes_is_preferred_once_all_nodes_count_them() {
+    let with_routes = |fitness, counts: [Option<usize>; 4]| {
+        let mut floating = won(added(fitness), store(0), true);
+        floating.reports.values_mut().zip(counts).for_each(|(it, count)| it.local_routes = count);
+        floating
+    };
+    let counts = [1, 0, 2, 1].map(Some);
+    let mut floating = with_routes([Ready; 4], counts);
+    assert!(floating.prefers_another(store(0)));
+    assert_eq!(ranks(&floating, true)[..2], [Some(1), Some(0)]);
+    floating.spec.command = Some("reassign".to_owned());
+    assert!(!floating.prefers_another(store(0)));
+
+    assert!(!with_routes([Ready; 4], [2, 0, 2, 1].map(Some)).prefers_another(store(0)));
+    assert!(!with_routes([Ready, Ready, Cordoned, Ready], counts).prefers_another(store(0)));
+    let mixed = with_routes([Ready; 4], [Some(1), Some(0), Some(2), None]);
+    assert!(!mixed.prefers_another(store(0)));
+    assert_eq!(ranks(&mixed, true)[..2], [Some(0), Some(1)]);
+}

@@ -163,6 +163,9 @@ pub struct Rule {
 pub struct ForwardAuth {
     /// The service, which is asked at its main port.
     pub service: Name,
+    /// Its project, if that is not the route's. The agent sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Name>,
     /// The path that is requested there, with its query.
     pub path: String,
     /// The headers of an approval that are added to the request, in lower case.
@@ -240,7 +243,7 @@ impl fmt::Display for Rule {
             parts.push(format!("redirect {status} to {to}{path}"));
         }
         parts.extend(self.basic_auth.iter().map(|secret| format!("basic-auth {secret}")));
-        if let Some(ForwardAuth { service, path, headers }) = &self.forward_auth {
+        if let Some(ForwardAuth { service, path, headers, .. }) = &self.forward_auth {
             let copied = if headers.is_empty() { "" } else { " copying " };
             parts.push(format!("forward-auth {service}{path}{copied}{}", headers.join(" ")));
         }

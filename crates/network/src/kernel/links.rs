@@ -9,6 +9,7 @@ use super::netlink::{ACK, CREATE_OR_REPLACE, NESTED, Socket, attribute, find};
 
 mod policy;
 mod routes;
+mod vxlan;
 
 pub use routes::node_routes;
 
@@ -71,6 +72,7 @@ pub(crate) struct Link {
 }
 
 /// The interfaces of one namespace.
+#[derive(Debug)]
 pub(crate) struct Links(Socket);
 
 fn number(kind: u16, value: u32) -> Vec<u8> {

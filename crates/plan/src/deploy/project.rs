@@ -421,8 +421,10 @@ impl<'a> Resolver<'a> {
             service.secrets.iter_mut().for_each(|it| replace(&mut it.secret, secrets));
             let mut rules = RouteRules::of(service.engine.options());
             rules.secrets_mut().for_each(|name| replace(name, secrets));
-            for name in rules.services_mut() {
-                *name = self.service(name).unwrap_or_else(|| name.clone());
+            for asked in rules.0.values_mut().filter_map(|rule| rule.forward_auth.as_mut()) {
+                asked.service =
+                    self.service(&asked.service).unwrap_or_else(|| asked.service.clone());
+                asked.project = self.service_owner(&asked.service).cloned();
             }
             rules.store(&mut service.engine);
         }

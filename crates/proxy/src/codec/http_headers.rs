@@ -76,6 +76,8 @@ pub(crate) struct ClientAddress {
     /// What it says of earlier proxies is believed.
     trusted: bool,
     is_published: bool,
+    /// Nothing that it sends or gets is protected by encryption that ends at this node.
+    is_cleartext: bool,
     /// The address that it connected to, if a default route may depend on that.
     local: Option<IpAddr>,
 }
@@ -117,6 +119,7 @@ impl Origin {
             scheme: HTTP,
             trusted,
             is_published: false,
+            is_cleartext: false,
             local: None,
         })
     }
@@ -158,10 +161,23 @@ impl Origin {
             Self::Client(client) => Self::Client(ClientAddress {
                 element: element(client.from.ip(), HTTPS),
                 scheme: HTTPS,
+                is_cleartext: false,
                 ..client
             }),
             Self::Peer(_) => self,
         }
+    }
+
+    /// The same client, whose requests may or may not cross a trusted network unencrypted.
+    pub(crate) const fn with_cleartext(mut self, is_cleartext: bool) -> Self {
+        if let Self::Client(client) = &mut self {
+            client.is_cleartext = is_cleartext;
+        }
+        self
+    }
+
+    pub(crate) const fn is_cleartext(&self) -> bool {
+        matches!(self, Self::Client(client) if client.is_cleartext)
     }
 
     /// Whether it came by TLS that ended here.
@@ -413,7 +429,9 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
 }
 
 /// The headers besides `Forwarded` that say where a request comes from.
-const OF_ORIGIN: [HeaderName; 6] = [
+const OF_ORIGIN: [HeaderName; 8] = [
+    HeaderName::from_static("x-forwarded-method"),
+    HeaderName::from_static("x-forwarded-uri"),
     X_FORWARDED_FOR,
     X_FORWARDED_HOST,
     X_FORWARDED_PORT,

@@ -14,7 +14,7 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1::{Builder, Connection};
 use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::http_headers::Origin;
@@ -23,6 +23,7 @@ use crate::http::fast_path::{self, Outcome};
 use crate::http::session::Session;
 use crate::io::deadlines::{Check, Watch};
 use crate::io::lazy_poll::LazyPoll;
+use crate::io::linger::linger;
 use crate::io::rewind::Rewind;
 use crate::io::stream::Wire;
 use crate::tunnel;
@@ -33,8 +34,6 @@ const LATE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\ncontent-type: text/plain\r
 
 /// Of what a peer says first, so much is read at once.
 pub(crate) const FIRST_BYTES: usize = 4096;
-/// Time for a client to read why its request was answered before all of it had come.
-const LINGER: Duration = Duration::from_secs(2);
 /// Time to hand a parting word to a client.
 pub(crate) const PARTING: Duration = Duration::from_secs(1);
 
@@ -42,12 +41,22 @@ pub(crate) const PARTING: Duration = Duration::from_secs(1);
 pub(crate) async fn serve_one<S>(
     shared: Arc<Shared>,
     origin: Origin,
+    stream: S,
+    shutdown: &CancellationToken,
+) where
+    S: Wire + Send + 'static,
+{
+    serve_session(Arc::new(Session::new(shared, origin)), stream, shutdown).await;
+}
+
+/// The same for a connection that has its session.
+pub(crate) async fn serve_session<S>(
+    session: Arc<Session>,
     mut stream: S,
     shutdown: &CancellationToken,
 ) where
     S: Wire + Send + 'static,
 {
-    let session = Arc::new(Session::new(shared, origin));
     let ending = AtomicBool::new(false);
     let outcome = {
         let serving = pin!(fast_path::serve(&session, &mut stream, &ending));
@@ -83,7 +92,7 @@ where
     let ended = watched(&mut connection, &watch, shutdown).await;
     let parts = connection.into_parts();
     let client = parts.io.into_inner().io;
-    let tunnel = locked(&session.tunnel).take();
+    let tunnel = locked(&session.tunnel).take().map(|boxed| *boxed);
     match (ended, tunnel) {
         (Ok(Ok(())), Some(tunnel)) if matches!(tunnel.kind, tunnel::Kind::ForPeer(_)) => {
             let client = Rewind::new(parts.read_buf, client);
@@ -177,18 +186,6 @@ impl<F> Graceful for FastPath<'_, F> {
     fn finish_soon(&mut self) {
         self.ending.store(true, Relaxed);
     }
-}
-
-/// Takes what the client is still sending, for a moment: were it refused, the client would lose the answer that tells it
-/// why nobody wants the rest.
-async fn linger<S: AsyncRead + AsyncWrite + Unpin>(mut client: S) {
-    let rest = async {
-        client.shutdown().await?;
-        let mut unwanted = vec![0; FIRST_BYTES];
-        while client.read(&mut unwanted).await? > 0 {}
-        io::Result::Ok(())
-    };
-    drop(tokio::time::timeout(LINGER, rest).await);
 }
 
 /// Tells a client that its request head came too slowly.

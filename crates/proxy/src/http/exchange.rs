@@ -214,7 +214,7 @@ impl<'a> Exchange<'a> {
                 request
             }
         };
-        let source = self.client.filter(|_| self.is_for_publisher());
+        let source = self.session.source(self.client.filter(|_| self.is_for_publisher()));
         // A connection that lay unused may have been closed just now. As long as nothing was
         // written, the next is as good; a new one settles it.
         loop {
@@ -458,7 +458,7 @@ impl<'a> Exchange<'a> {
         let activity = Arc::clone(&slot.activity);
         let tunnel =
             Tunnel { io, early, slot, route, instance, is_file: false, protocol: None, kind };
-        *locked(&self.session.tunnel) = Some(resumable::unframe(tunnel));
+        *locked(&self.session.tunnel) = Some(Box::new(resumable::unframe(tunnel)));
         activity
     }
 

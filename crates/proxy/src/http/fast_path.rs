@@ -13,7 +13,6 @@ mod response;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -38,7 +37,7 @@ use crate::routing::table::Place;
 use crate::service::Service;
 use crate::service::gate::{Entry, Pass};
 use crate::service::pattern::Pattern;
-use crate::upstream::pool::{Bare, Route};
+use crate::upstream::pool::{Bare, Route, Source};
 
 /// What is read at once.
 const ROOM: usize = 16 * 1024;
@@ -101,7 +100,8 @@ where
         if line.said.is_empty() && !line.listen().await {
             return Outcome::Over;
         }
-        match line.exchange().await {
+        // Boxed, so that an idle connection does not hold the state of a request.
+        match Box::pin(line.exchange()).await {
             Next::Request => {}
             Next::Over => return Outcome::Over,
             Next::Long => {
@@ -253,7 +253,7 @@ impl<S: Wire> Line<'_, S> {
         bytes.extend_from_slice(asked.body);
         let is_publisher = session.shared.publisher(service.id).is_some();
         session.context.watch.set_lasting(is_publisher);
-        let source = client.filter(|_| is_publisher);
+        let source = session.source(client.filter(|_| is_publisher));
         let written = write_to(session, pass.route(), source, &bytes, now).await;
         let (upstream, now) = written.map_err(|error| match error {
             Some(error) => Trouble::ErrorResponse(ErrorResponse::broken(&service.label(), &error)),
@@ -337,7 +337,7 @@ impl<S: Wire> Line<'_, S> {
 async fn write_to(
     session: &Session,
     route: &Route,
-    source: Option<IpAddr>,
+    source: Source,
     bytes: &[u8],
     mut now: BootTime,
 ) -> Result<(Bare, BootTime), Option<io::Error>> {

@@ -72,6 +72,9 @@ pub(super) async fn ask_all(
         let Some(rule) = route.forward_auth.as_ref().filter(|rule| !asked.contains(rule)) else {
             continue;
         };
+        if has_dot_segment(head.uri.path()) {
+            return Err(rules::malformed_path());
+        }
         asked.push(rule);
         let limit = session.shared.config.max_hold + ANSWER_TIMEOUT;
         let answer = tokio::time::timeout(limit, ask(session, route, rule, head)).await;
@@ -91,6 +94,12 @@ pub(super) async fn ask_all(
         }
     }
     Ok(Verdict::Admitted(approval))
+}
+
+/// With such a path, the service that is asked and the one that is protected could each see another.
+fn has_dot_segment(path: &str) -> bool {
+    let path = path.to_ascii_lowercase().replace("%2e", ".");
+    path.split('/').any(|segment| matches!(segment, "." | ".."))
 }
 
 async fn ask(

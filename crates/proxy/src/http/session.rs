@@ -2,6 +2,7 @@
 //! prepares the rest for the upstream. It sends nothing itself.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use flocker_base::sync::locked;
@@ -31,6 +32,7 @@ use crate::routing::path_table::PathError;
 use crate::routing::table::{AcmeHost, Publisher, host_key};
 use crate::service::Service;
 use crate::tunnel::Tunnel;
+use crate::upstream::pool::Source;
 use crate::upstream::request_body::{BodyContext, BodyFate, RequestBody};
 
 /// One client's connection, as its requests see it.
@@ -40,7 +42,7 @@ pub(crate) struct Session {
     pub(crate) origin: Origin,
     pub(crate) context: Arc<BodyContext>,
     /// Set when the last response was 101: the connection becomes a tunnel.
-    pub(crate) tunnel: Mutex<Option<Tunnel>>,
+    pub(crate) tunnel: Mutex<Option<Box<Tunnel>>>,
     /// What is known of the next request.
     begun: Mutex<Option<Begun>>,
 }
@@ -99,6 +101,11 @@ impl Session {
             Some(line) => line.follow(response),
             None => response,
         })
+    }
+
+    /// Whom an upstream connection is for, if its backend is to see this address.
+    pub(crate) const fn source(&self, address: Option<IpAddr>) -> Source {
+        Source { address, is_cleartext: self.origin.is_cleartext() }
     }
 
     /// The next request was counted already. `since`: when it first waited, if it did.

@@ -22,7 +22,7 @@ use crate::service::Service;
 use crate::service::activity::ConnectionStatus;
 use crate::tunnel::{Kind, Tunnel};
 use crate::upstream::connection::{Sent, UpstreamIo};
-use crate::upstream::pool::Route;
+use crate::upstream::pool::{Route, Source};
 use crate::upstream::request_body::RequestBody;
 
 /// A port of an instance.
@@ -141,7 +141,7 @@ async fn ask(
     if let Some(instance) = &beside.instance {
         headers.insert(INSTANCE, instance.clone());
     }
-    let upstream = route.pool().connect(None).await.map_err(io::Error::other)?;
+    let upstream = route.pool().connect(Source::default()).await.map_err(io::Error::other)?;
     match upstream.send(request, &session.context.watch, route).await {
         Sent::Switched(_, io, early) => Ok((io, early)),
         Sent::Response(response, _) => {
@@ -180,7 +180,7 @@ pub(crate) async fn answer(
         let text = format!("cannot reach port {} of service '{label}': {error}", beside.port);
         ErrorResponse::new(StatusCode::BAD_GATEWAY, text)
     })?;
-    *locked(&session.tunnel) = Some(tunnel);
+    *locked(&session.tunnel) = Some(Box::new(tunnel));
     let mut response = Response::new(ResponseBody::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     http_headers::plain(response.headers_mut());

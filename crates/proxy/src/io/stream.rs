@@ -35,6 +35,10 @@ impl Wire for TcpStream {
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire for TlsStream<S> {}
 
 impl Wire for Box<dyn Stream> {
+    fn socket(&self) -> Option<&TcpStream> {
+        self.tcp_socket()
+    }
+
     fn poll_write_bytes(
         &mut self,
         cx: &mut Context<'_>,
@@ -63,6 +67,11 @@ pub(crate) fn poll_copy<W: AsyncWrite + Unpin + ?Sized>(
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Breaks off: the peer's next read fails.
     fn abort(&mut self);
+
+    /// The socket, if the stream passes its bytes on unchanged. The kernel can then copy them.
+    fn tcp_socket(&self) -> Option<&TcpStream> {
+        None
+    }
 
     /// Writes as many of these bytes as there is room for, and takes them off the front. One that can keep them need
     /// not copy them.

@@ -278,6 +278,9 @@ impl Dialer {
         returning: Option<u32>,
     ) -> io::Result<Result<Backend, ErrorResponse>> {
         let Self { shared, service, origin, port, introduction, shutdown } = self;
+        // Without a client, the node logs in for itself, with a secret.
+        let is_cleartext = origin.is_cleartext() && client.is_some();
+        let origin = origin.with_cleartext(is_cleartext);
         let target = tcp::Target { port, early: 0, is_resumable: true, poll, returning };
         let reached = tcp::reach(shared, &service, origin, client, target, &shutdown);
         let mut server = match reached.await.ok_or(io::ErrorKind::ConnectionAborted)? {

@@ -160,13 +160,15 @@ impl Smtp {
             None => {
                 let name = self.name.as_deref().unwrap_or_default();
                 match Server::reach(caller, service, name).await? {
-                    Ok(server) => match Box::pin(server.begin(sender)).await? {
-                        (server, None) => server,
-                        (server, Some(refusal)) => {
-                            server.leave().await;
-                            return pass(caller, &refusal, Next::More).await;
+                    Ok(server) => {
+                        match Box::pin(server.begin(sender, caller.may_secure())).await? {
+                            (server, None) => server,
+                            (server, Some(refusal)) => {
+                                server.leave().await;
+                                return pass(caller, &refusal, Next::More).await;
+                            }
                         }
-                    },
+                    }
                     Err(refusal) => return pass(caller, &refusal, Next::More).await,
                 }
             }

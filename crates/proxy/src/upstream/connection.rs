@@ -255,10 +255,10 @@ impl std::fmt::Debug for Upstream {
 
 impl UpstreamIo {
     /// The socket, if it is one.
-    pub(crate) const fn socket(&self) -> Option<&TcpStream> {
+    pub(crate) fn socket(&self) -> Option<&TcpStream> {
         match self {
             Self::Backend(stream) => Some(stream),
-            Self::Peer(_) => None,
+            Self::Peer(stream) => stream.tcp_socket(),
         }
     }
 

@@ -6,6 +6,7 @@ use std::io;
 use async_trait::async_trait;
 use flocker_base::StoreId;
 use tokio::io::DuplexStream;
+use tokio::net::TcpStream;
 
 use crate::io::stream::Stream;
 
@@ -22,6 +23,19 @@ pub trait Dial: Send + Sync {
     /// # Errors
     /// Whatever keeps the peer from being reached; the request then waits.
     async fn open(&self, node: StoreId) -> io::Result<Box<dyn Stream>>;
+
+    /// Whether requests that arrived unencrypted may go to this node by [`Dial::open_trusted`].
+    fn is_trusted(&self, _node: StoreId) -> bool {
+        false
+    }
+
+    /// Opens an unencrypted connection that the peer hands to its own `serve_forwarded_socket`.
+    ///
+    /// # Errors
+    /// As [`Dial::open`].
+    async fn open_trusted(&self, _node: StoreId) -> io::Result<TcpStream> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Opens a stream that the peer hands to its own `serve_forwarded_udp`.
     ///

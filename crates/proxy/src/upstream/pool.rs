@@ -1,5 +1,6 @@
 //! The pool of idle connections to one backend or peer. A pool belongs to one endpoint, so a connection
-//! is never reused for another. One that was made from a client's address is reused only for that address.
+//! is never reused for another. One that was made from a client's address is reused only for that address, and
+//! an unencrypted one to a peer only for clients that have no encryption either.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -19,6 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::ProxyConfig;
 use crate::io::fd_budget::FdBudget;
+use crate::io::peer_socket::PeerSocket;
 use crate::io::workers;
 use crate::upstream::connection::{Upstream, UpstreamIo};
 use crate::upstream::dial::Dial;
@@ -95,8 +97,16 @@ impl ConnectError {
 #[derive(Debug)]
 pub(crate) struct OpenSlot {
     open: Arc<AtomicUsize>,
-    /// The client from whose address the connection was made.
-    source: Option<IpAddr>,
+    source: Source,
+}
+
+/// Whom a connection is for. The default is the node itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Source {
+    /// The client's address, if a backend is to see it.
+    pub(crate) address: Option<IpAddr>,
+    /// Whether the connection may cross a trusted network unencrypted.
+    pub(crate) is_cleartext: bool,
 }
 
 #[derive(Debug)]
@@ -152,7 +162,7 @@ impl Pool {
     pub(crate) async fn get(
         &self,
         calls: bool,
-        from: Option<IpAddr>,
+        from: Source,
     ) -> Result<(Upstream, bool), ConnectError> {
         if let Some(upstream) = self.reuse(calls, from).await {
             return Ok((upstream, false));
@@ -166,10 +176,7 @@ impl Pool {
     }
 
     /// The same for those who bring their own HTTP.
-    pub(crate) async fn get_bare(
-        &self,
-        from: Option<IpAddr>,
-    ) -> Result<(Bare, bool), ConnectError> {
+    pub(crate) async fn get_bare(&self, from: Source) -> Result<(Bare, bool), ConnectError> {
         let _permit = self.permit().await?;
         if let Some(bare) = self.reuse_bare(self.context.clock.boot(), from) {
             return Ok((bare, false));
@@ -179,7 +186,7 @@ impl Pool {
     }
 
     /// A connection that was put back by [`Pool::put_bare`], and that is still there.
-    pub(crate) fn reuse_bare(&self, now: BootTime, from: Option<IpAddr>) -> Option<Bare> {
+    pub(crate) fn reuse_bare(&self, now: BootTime, from: Source) -> Option<Bare> {
         let source = self.source(from);
         let (own, seats) = (workers::seat(), self.bare.len());
         (own..own + seats).find_map(|seat| {
@@ -207,14 +214,14 @@ impl Pool {
     }
 
     /// Makes a connection and begins HTTP on it.
-    pub(crate) async fn connect(&self, from: Option<IpAddr>) -> Result<Upstream, ConnectError> {
+    pub(crate) async fn connect(&self, from: Source) -> Result<Upstream, ConnectError> {
         let (stream, slot) = self.open(None, from).await?;
         let begun = Upstream::begin(stream, self.idle_limit(), slot).await;
         begun.map_err(|error| self.error(io::Error::other(error)))
     }
 
     /// The same for calls of gRPC.
-    async fn connect_for_calls(&self, from: Option<IpAddr>) -> Result<Upstream, ConnectError> {
+    async fn connect_for_calls(&self, from: Source) -> Result<Upstream, ConnectError> {
         let (stream, slot) = self.open(None, from).await?;
         let begun = Upstream::begin_calls(stream, self.idle_limit(), slot, &self.context.tasks);
         begun.await.map_err(|error| self.error(io::Error::other(error)))
@@ -224,7 +231,7 @@ impl Pool {
     pub(crate) async fn open(
         &self,
         port: Option<u16>,
-        from: Option<IpAddr>,
+        from: Source,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
         loop {
             match self.open_once(port, from).await {
@@ -241,20 +248,25 @@ impl Pool {
     async fn open_once(
         &self,
         port: Option<u16>,
-        from: Option<IpAddr>,
+        from: Source,
     ) -> Result<(UpstreamIo, OpenSlot), ConnectError> {
-        if self.source(from).is_some() {
+        let source = self.source(from);
+        if source.address.is_some() {
             self.close_one_unused();
         }
-        let slot = self.slot(from)?;
+        let slot = self.slot(source)?;
         let deadline = self.connect_deadline();
         let connecting = async {
             match self.target {
                 Target::Backend(mut address) => {
                     address.set_port(port.unwrap_or(address.port()));
-                    let stream = self.context.connector.tcp(from, address).await?;
+                    let stream = self.context.connector.tcp(source.address, address).await?;
                     stream.set_nodelay(true)?;
                     Ok(UpstreamIo::Backend(stream))
+                }
+                Target::Peer(node) if source.is_cleartext => {
+                    let stream = self.context.dial.open_trusted(node).await?;
+                    Ok(UpstreamIo::Peer(PeerSocket::boxed(stream)))
                 }
                 Target::Peer(node) => self.context.dial.open(node).await.map(UpstreamIo::Peer),
             }
@@ -336,7 +348,7 @@ impl Pool {
         }
     }
 
-    async fn reuse(&self, calls: bool, from: Option<IpAddr>) -> Option<Upstream> {
+    async fn reuse(&self, calls: bool, from: Source) -> Option<Upstream> {
         while let Some(Idle { mut upstream, until }) = self.last_idle(calls, from) {
             if until > self.context.clock.boot() && upstream.is_alive().await {
                 return Some(upstream);
@@ -349,10 +361,10 @@ impl Pool {
         Upstream::begin(io, idle_limit, slot).await.ok()
     }
 
-    fn last_idle(&self, calls: bool, from: Option<IpAddr>) -> Option<Idle> {
-        let mut idle = self.idle();
+    fn last_idle(&self, calls: bool, from: Source) -> Option<Idle> {
+        let (source, mut idle) = (self.source(from), self.idle());
         let last = idle.iter().rposition(|idle| {
-            idle.upstream.is_for_calls() == calls && idle.upstream.slot.source == self.source(from)
+            idle.upstream.is_for_calls() == calls && idle.upstream.slot.source == source
         })?;
         Some(idle.remove(last))
     }
@@ -372,13 +384,19 @@ impl Pool {
     }
 
     /// Streams to a peer are shared by all clients: each request names its own.
-    fn source(&self, client: Option<IpAddr>) -> Option<IpAddr> {
-        client.filter(|_| matches!(self.target, Target::Backend(_)))
+    fn source(&self, from: Source) -> Source {
+        match self.target {
+            Target::Backend(_) => Source { is_cleartext: false, ..from },
+            Target::Peer(node) => Source {
+                address: None,
+                is_cleartext: from.is_cleartext && self.context.dial.is_trusted(node),
+            },
+        }
     }
 
-    fn slot(&self, from: Option<IpAddr>) -> Result<OpenSlot, ConnectError> {
+    fn slot(&self, source: Source) -> Result<OpenSlot, ConnectError> {
         let most = self.context.config.max_upstream;
-        let slot = OpenSlot { open: Arc::clone(&self.open), source: self.source(from) };
+        let slot = OpenSlot { open: Arc::clone(&self.open), source };
         if self.open.fetch_add(1, Relaxed) >= most {
             return Err(ConnectError::Full(most));
         }

@@ -30,10 +30,10 @@ async fn authority(mesh: &Mesh) -> (SocketAddr, Arc<Mutex<String>>) {
             } else {
                 "302 Found\r\nlocation: https://login.example/?rd=x\r\nset-cookie: state=1"
             };
-            *last.lock().unwrap() = question;
+            *last.lock().expect("the server works") = question;
             let answer =
                 format!("HTTP/1.1 {answer}\r\nconnection: close\r\ncontent-length: 2\r\n\r\nno");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(answer.as_bytes()).await.expect("the server works");
         }
     })
     .await;

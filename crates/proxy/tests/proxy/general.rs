@@ -5,9 +5,13 @@ use std::process::Command;
 use crate::harness::AVOID_FAST_PATH;
 
 fn run_again(module: &str) {
+    run_with(AVOID_FAST_PATH, module);
+}
+
+/// Runs a module's tests in a process that has this variable.
+pub(crate) fn run_with(variable: &str, module: &str) {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
-    let output =
-        command.arg(format!("{module}::")).env(AVOID_FAST_PATH, "1").output().expect("runs");
+    let output = command.arg(format!("{module}::")).env(variable, "1").output().expect("runs");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
     assert!(!stdout.contains("running 0 tests"), "there is no test in '{module}'");

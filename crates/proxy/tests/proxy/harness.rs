@@ -31,6 +31,8 @@ pub(crate) const PORT: u16 = 5432;
 
 /// If this variable is set, clients add a header that keeps their requests off the proxy's fast path.
 pub(crate) const AVOID_FAST_PATH: &str = "FLOCKER_TEST_AVOID_FAST_PATH";
+/// If this variable is set, all nodes are on a trusted network.
+pub(crate) const TRUST_NETWORK: &str = "FLOCKER_TEST_TRUST_NETWORK";
 
 pub(crate) const fn store(number: u8) -> StoreId {
     StoreId::from_bytes([number; 16])
@@ -61,6 +63,8 @@ struct Net {
     down: Mutex<HashSet<StoreId>>,
     mute: Mutex<HashSet<StoreId>>,
     opened: Mutex<usize>,
+    /// How many of those were not encrypted, if the network is trusted.
+    unencrypted: Mutex<Option<usize>>,
     tasks: Mutex<Option<Arc<Mutex<JoinSet<()>>>>>,
 }
 
@@ -69,9 +73,8 @@ struct NodeDial {
     net: Arc<Net>,
 }
 
-#[async_trait]
-impl Dial for NodeDial {
-    async fn open(&self, node: StoreId) -> io::Result<Box<dyn Stream>> {
+impl NodeDial {
+    async fn reach(&self, node: StoreId) -> io::Result<Proxy> {
         *self.net.opened.lock().expect("lock") += 1;
         if self.net.down.lock().expect("lock").contains(&node) {
             return Err(io::Error::new(io::ErrorKind::HostUnreachable, "the node is down"));
@@ -80,7 +83,31 @@ impl Dial for NodeDial {
             std::future::pending::<()>().await;
         }
         let proxy = self.net.proxies.lock().expect("lock").get(&node).cloned();
-        let Some(proxy) = proxy else { return Err(io::Error::other("no such node")) };
+        proxy.ok_or_else(|| io::Error::other("no such node"))
+    }
+}
+
+#[async_trait]
+impl Dial for NodeDial {
+    fn is_trusted(&self, _: StoreId) -> bool {
+        self.net.unencrypted.lock().expect("lock").is_some()
+    }
+
+    async fn open_trusted(&self, node: StoreId) -> io::Result<TcpStream> {
+        let (proxy, from) = (self.reach(node).await?, self.from);
+        *self.net.unencrypted.lock().expect("lock").as_mut().expect("it is trusted") += 1;
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let near = TcpStream::connect(listener.local_addr()?).await?;
+        let (far, _) = listener.accept().await?;
+        near.set_nodelay(true).and(far.set_nodelay(true))?;
+        let tasks = self.net.tasks.lock().expect("lock").clone().expect("set at the start");
+        let serving = async move { proxy.serve_forwarded_socket(from, far).await };
+        tasks.lock().expect("lock").spawn(serving);
+        Ok(near)
+    }
+
+    async fn open(&self, node: StoreId) -> io::Result<Box<dyn Stream>> {
+        let proxy = self.reach(node).await?;
         let (near, far) = tokio::io::duplex(64 * 1024);
         let from = self.from;
         let tasks = self.net.tasks.lock().expect("lock").clone().expect("set at the start");
@@ -103,7 +130,8 @@ impl Dial for NodeDial {
 impl Mesh {
     pub(crate) fn new() -> Self {
         let tasks = Arc::new(Mutex::new(JoinSet::new()));
-        let net = Net::default();
+        let unencrypted = Mutex::new(std::env::var_os(TRUST_NETWORK).map(|_| 0));
+        let net = Net { unencrypted, ..Net::default() };
         *net.tasks.lock().expect("lock") = Some(Arc::clone(&tasks));
         Self { net: Arc::new(net), tasks, shutdown: CancellationToken::new() }
     }
@@ -123,6 +151,16 @@ impl Mesh {
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().expect("lock").spawn(task);
+    }
+
+    pub(crate) fn set_trusted(&self, is_trusted: bool) {
+        *self.net.unencrypted.lock().expect("lock") = is_trusted.then_some(0);
+    }
+
+    /// How many connections between nodes were opened, and how many of them unencrypted since `set_trusted`.
+    pub(crate) fn opened_and_unencrypted(&self) -> (usize, usize) {
+        let unencrypted = self.net.unencrypted.lock().expect("lock").unwrap_or(0);
+        (*self.net.opened.lock().expect("lock"), unencrypted)
     }
 
     pub(crate) fn set_down(&self, node: StoreId, down: bool) {

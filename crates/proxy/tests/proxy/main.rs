@@ -23,4 +23,5 @@ mod sessions;
 mod shared;
 mod shutdown;
 mod streams;
+mod trusted;
 mod tunnels;

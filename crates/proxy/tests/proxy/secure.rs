@@ -349,3 +349,22 @@ async fn a_name_with_rules_and_no_certificate_is_not_passed_through() {
     assert!(error.to_string().contains("UnrecognisedName"), "{error}");
     assert_eq!(backend.connections(), 0);
 }
+
+#[tokio::test]
+async fn on_a_trusted_network_only_requests_without_tls_are_forwarded_unencrypted() {
+    let (mesh, authority) = (Mesh::new(), authority());
+    let backend = Backend::start(&mesh, Duration::ZERO).await;
+    let [_there, here] = pair(&mesh, &backend, &authority).await;
+    let tls = here.open_tls(&mesh).await;
+    let plain = async || {
+        let client = Client::new(TcpStream::connect(here.address).await.expect("connect")).await;
+        assert_eq!(client.get(&format!("http://{HOST}/")).await.status, StatusCode::OK);
+    };
+    mesh.set_trusted(true);
+    plain().await;
+    assert_eq!(mesh.opened_and_unencrypted(), (1, 1));
+    // The unencrypted connection is idle now, and must not be reused for this.
+    let client = Client::new(connect(tls, &authority, b"h2").await).await;
+    assert_eq!(client.get(&url("/")).await.status, StatusCode::OK);
+    assert_eq!(mesh.opened_and_unencrypted(), (2, 1));
+}

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flocker_base::Name;
 use flocker_gossip::map::MapView;
 use flocker_manifest::route::rules::{Address, Rules, inherits, needs_rule, url};
 use flocker_model::RouteKey;
 use flocker_plan::model;
 use flocker_records::annotations::ROUTE_RULE;
+use flocker_records::route_changes::last_restriction;
 
 use crate::definitions::{Definitions, Route};
 
@@ -20,7 +22,7 @@ impl Definitions {
             |route: &Route| Address::of(&route.spec.key).is_some_and(|at| hosts.contains(at.host));
         let routes = present.active_routes().filter(|route| is_restricted(route));
         let kept = BTreeSet::from_iter(routes.map(|route| &route.service));
-        let mut warnings = self.keep_stored_rules(view, present);
+        let mut warnings = self.keep_stored_rules(view, present, &kept);
         for old in present.specs().filter(|old| kept.contains(&old.name)) {
             let Some(new) = self.services.get_mut(&old.name) else { continue };
             let mut differs = Rules::of(new.spec.options()) != Rules::of(old.options());
@@ -56,11 +58,17 @@ impl Definitions {
         warnings
     }
 
-    /// Gives the services that return the restrictions and passwords that their addresses had last.
-    fn keep_stored_rules(&mut self, view: &MapView, present: &Self) -> Vec<String> {
-        let stored = BTreeMap::from_iter(ROUTE_RULE.all(view).filter(|(_, own)| {
-            own.project.as_ref() == Some(&self.project.name) && own.rule.restricts()
-        }));
+    /// Gives the services that are not `kept` the restrictions and passwords that their addresses had last.
+    fn keep_stored_rules(
+        &mut self,
+        view: &MapView,
+        present: &Self,
+        kept: &BTreeSet<&Name>,
+    ) -> Vec<String> {
+        let stored = ROUTE_RULE.all(view);
+        let stored = BTreeMap::from_iter(
+            stored.filter(|(_, own)| own.project.as_ref() == Some(&self.project.name)),
+        );
         for name in stored.values().filter_map(|own| own.rule.basic_auth.as_ref()) {
             self.secrets.extend(present.secrets.get(name).map(|own| (name.clone(), own.clone())));
         }
@@ -69,11 +77,11 @@ impl Definitions {
             let mut rules = Rules::of(service.spec.options());
             let released = rules.clone();
             for (url, rule) in rules.0.iter_mut().filter(|(_, rule)| rule.restricts()) {
-                if let Some(last) = stored.get(url) {
-                    *rule = rule.restricted_like(&last.rule);
+                if let Some(last) = last_restriction(&stored, url) {
+                    *rule = rule.restricted_like(last);
                 }
             }
-            if rules != released && !present.services.contains_key(name) {
+            if rules != released && !kept.contains(name) {
                 rules.store(&mut service.spec.engine);
                 warnings.push(format!(
                     "service {name} gets its last access rules; deploy to change them"

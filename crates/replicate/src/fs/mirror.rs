@@ -76,6 +76,20 @@ impl Mirror {
         })
     }
 
+    /// The size of each file that the next update will read.
+    pub(crate) fn pending(&self, source: &Root) -> Result<Vec<u64>> {
+        let is_pending = |seen: &Seen| {
+            let known = self.known.get(&seen.path);
+            seen.kind == SeenKind::File
+                && !known.is_some_and(|known| known.settled && known.matches(&seen.signature))
+        };
+        Ok(scan::walk(source)?
+            .into_iter()
+            .filter(is_pending)
+            .map(|seen| seen.signature.size)
+            .collect())
+    }
+
     /// Returns the number of bytes written. A target that is already equal is not modified at all.
     pub(crate) fn update(&mut self, source: &Root, target: &Target<'_>) -> Result<u64> {
         let all = scan::walk(source)?;

@@ -98,14 +98,24 @@ fn remember(stored: &mut StoredRules, rules: StoredRules) {
     }
 }
 
-/// The restriction of the nearest other address that covers this one, if that has one.
+/// The restriction of the nearest other address that covers this one, if that has one. The other scheme counts if
+/// this one has no such address.
 fn restriction_around<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Rule> {
     let address = Address::of_url(url)?;
-    let all = stored.iter().filter_map(|(url, own)| Some((Address::of_url(url)?, &own.rule)));
-    let around = all.filter(|(other, _)| *other != address && other.covers(&address));
-    let (_, rule) =
-        around.max_by_key(|(other, _)| (other.host == address.host, other.path.len()))?;
+    let nearest = |is_tls| {
+        let all = stored.iter().filter_map(|(url, own)| Some((Address::of_url(url)?, &own.rule)));
+        let inner = Address { is_tls, ..address };
+        let around = all.filter(|(other, _)| *other != address && other.covers(&inner));
+        around.max_by_key(|(other, _)| (other.host == address.host, other.path.len()))
+    };
+    let (_, rule) = nearest(address.is_tls).or_else(|| nearest(!address.is_tls))?;
     rule.restricts().then_some(rule)
+}
+
+/// The restriction that the stored rules have for a URL.
+pub fn last_restriction<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Rule> {
+    let own = stored.get(url).map(|own| &own.rule);
+    own.or_else(|| restriction_around(stored, url)).filter(|rule| rule.restricts())
 }
 
 fn differences(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> Vec<String> {
@@ -118,7 +128,20 @@ fn differences(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> 
         let Some((_, target)) = new.find(address) else { continue };
         let service = after.name_of(target.service).map_or("", Name::as_str);
         let was_closed = old.0.get(&address).is_some_and(|own| own.rule == Err(Closed::NoService));
+        let asked = target.rule.as_ref().ok().and_then(|rule| rule.forward_auth.as_ref());
+        if let Some(asked) = asked.map(|asked| &asked.service)
+            && before.service_named(asked).is_some()
+            && after.service_named(asked).is_none()
+        {
+            warnings.push(format!(
+                "{address} is closed from now on, because its 'forward-auth' asks service {asked}"
+            ));
+        }
+        let was_served = old.0.get(&address).is_some_and(|own| own.rule.is_ok());
         match (&target.rule, was) {
+            (Err(why @ Closed::NoCertificate), _) if was_served => {
+                warnings.push(format!("{address} is closed from now on, because {why}"));
+            }
             (Ok(rule), Some(_)) if rule.is_open() => warnings.push(format!(
                 "{address} is no longer restricted: every client reaches service {service} there"
             )),
@@ -158,7 +181,7 @@ fn restriction<'s>(
     address: Address<'s>,
 ) -> Option<Rule> {
     let rule = in_force.find(address).and_then(|(_, target)| target.rule.as_ref().ok());
-    let stored = || Some(&sites.stored().get(&address.to_string())?.rule);
+    let stored = || last_restriction(sites.stored(), &address.to_string());
     rule.or_else(stored).filter(|rule| rule.restricts()).cloned()
 }
 

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use flocker_base::{Name, ServiceId};
-use flocker_manifest::route::rules::{Address, Rule, Rules, inherits, is_extended, needs_rule};
+use flocker_manifest::route::rules::{
+    Address, ForwardAuth, Rule, Rules, inherits, is_extended, needs_rule,
+};
 use flocker_model::{ProjectSpec, RouteKey, RouteSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
@@ -124,6 +126,28 @@ impl<'a> Sites<'a> {
 
     pub const fn stored(&self) -> &StoredRules {
         &self.stored
+    }
+
+    /// The stored restrictions of a service, by URL.
+    pub fn stored_for(&self, id: ServiceId) -> impl Iterator<Item = (&String, &Rule)> {
+        let is_own = move |stored: &StoredRule| {
+            self.name_of(id) == Some(&stored.service)
+                && self.project_of(id) == stored.project.as_ref()
+        };
+        let own =
+            self.stored.iter().filter(move |(_, stored)| stored.rule.restricts() && is_own(stored));
+        own.map(|(url, stored)| (url, &stored.rule))
+    }
+
+    /// The service that a route of `asker` is to ask. One that has since taken its name is not trusted.
+    pub fn asked_service(&self, asker: ServiceId, rule: &ForwardAuth) -> Option<ServiceId> {
+        let expected = rule.project.as_ref().or_else(|| self.project_of(asker));
+        let is_expected = |id: &ServiceId| match (self.project_of(*id), expected) {
+            (Some(owner), Some(expected)) => owner == expected,
+            (None, _) => rule.project.is_none(),
+            (Some(_), None) => true,
+        };
+        self.service_named(&rule.service).filter(is_expected)
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Entry<'a>> {

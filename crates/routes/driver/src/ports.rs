@@ -99,7 +99,8 @@ pub async fn run(
 /// The ports that the routes need, and those that two uses want, with what becomes of the second.
 fn wanted(view: &MapView, tls: u16) -> (BTreeMap<u16, Use>, BTreeMap<u16, &'static str>) {
     let (mut wanted, mut contested) = (BTreeMap::new(), BTreeMap::new());
-    let keys = || view.routes().map(|route| &route.spec.key);
+    let dormant = crate::maintenance::dormant_routes(view);
+    let keys = || view.routes().map(|route| &route.spec).chain(&dormant).map(|route| &route.key);
     if keys().any(|key| matches!(key, RouteKey::TlsName(_))) || !records::hosts(view).is_empty() {
         wanted.insert(tls, Use::Tls);
     }

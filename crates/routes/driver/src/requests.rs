@@ -55,7 +55,8 @@ fn key_for(
     let view = cx.map_view();
     let url = rules::url(&key);
     let rule = all.get(&key);
-    let is_restricted = all.restricted().next().is_some();
+    let is_restricted = all.restricted().next().is_some()
+        || sites_of(&view).stored_for(service.id).next().is_some();
     let needs_certificate = Address::of(&key).is_some_and(|at| {
         at.is_tls && (rule.map_or(is_restricted, Rule::reads_requests) || !at.path.is_empty())
     });

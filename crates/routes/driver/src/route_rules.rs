@@ -66,6 +66,12 @@ pub fn admit(
     }
     for (service, rules) in deployed.values() {
         check_forward_auth(cx, &after, rules)?;
+        let is_unfit = |own: &&&RouteSpec| own.service == service.id && !rules.fits(&own.key);
+        if capabilities::require(cx, Capability::StoredRouteRules).is_err() {
+            plan.shortfalls.extend(kept.iter().filter(is_unfit).map(|route| {
+                format!("nodes of release 0.4 do not serve {} until they are upgraded", route.key)
+            }));
+        }
         let open = kept.iter().copied().filter(|route| !inherits(&route.key));
         let open = Vec::from_iter(open);
         plan.shortfalls.extend(bypasses(service, rules, &open, project, &cx.http_ports()));

@@ -154,10 +154,55 @@ async fn a_check_refuses_the_rules_that_are_too_many_to_deploy() {
     let node = &cluster.nodes[0];
     let path = node.directory.path().join("compose.yaml");
     for (count, fits) in [(100, true), (400, false)] {
-        let redirect = |number| format!("{{url: http://a.x/old/page-{number}, redirect: http://b.x/new/page-{number}}}");
+        let redirect = |number| {
+            format!("{{url: http://a.x/old/page-{number}, redirect: http://b.x/new/page-{number}}}")
+        };
         let text = file(&[("web", &Vec::from_iter((0..count).map(redirect)).join(", "))]);
         flocker_base::durable::write_plain(&path, text.as_bytes(), 0o600).unwrap();
-        let checked = node.run(&format!("flocker deploy --check -p test -f {}", path.display())).await;
-        assert_eq!((checked.is_ok(), cluster.try_up(&text).await.is_ok()), (fits, fits), "{checked:?}");
+        let checked =
+            node.run(&format!("flocker deploy --check -p test -f {}", path.display())).await;
+        assert_eq!(
+            (checked.is_ok(), cluster.try_up(&text).await.is_ok()),
+            (fits, fits),
+            "{checked:?}"
+        );
     }
+}
+
+#[tokio::test]
+async fn a_service_that_takes_the_name_of_the_asked_one_opens_nothing() {
+    let cluster = TestCluster::with_containers(1).await;
+    let auth = file(&[("auth", "")]);
+    cluster.try_up_as("sso", &auth, |_| {}).await.unwrap();
+    cluster.up(&file(&[("web", "{url: http://a.x, forward-auth: {service: auth}}")])).await;
+    assert_eq!(in_force(&cluster), "a.x/ restricted");
+    let said = run(&cluster, "down -p sso --yes").await;
+    assert!(said.contains("http://a.x is closed from now on"), "{said}");
+    cluster.try_up_as("other", &auth, |_| {}).await.unwrap();
+    let view = cluster.nodes[0].cx.map_view();
+    assert!(view.services().any(|service| service.spec.name.as_str() == "auth"));
+    let (_, problems) =
+        rules::apply(&sites_of(&view), &mut RouteTable::default(), &mut |_| Err(String::new()));
+    assert!(problems[0].1.contains("no longer exists in its project"), "{problems:?}");
+}
+
+#[tokio::test]
+async fn a_rollback_does_not_replace_a_restriction_with_an_earlier_one() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster
+        .up(&file(&[("web", "http://a.x, {url: http://a.x/admin/log, allow: 10.0.0.0/8}")]))
+        .await;
+    cluster.up(&file(&[("web", &format!("http://a.x, {ADMIN}"))])).await;
+    run(&cluster, "down -p test --yes").await;
+    run(&cluster, "rollback --all --to 1 -p test --yes").await;
+    let rules = cluster.nodes[0].api.status_report().await.unwrap().route_rules;
+    assert_eq!(rules["http://a.x/admin/log"].allow, rules["http://a.x/admin"].allow);
+}
+
+#[tokio::test]
+async fn a_route_that_is_added_below_a_restriction_says_what_it_opens() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(&file(&[("web", &format!("http://a.x, {ADMIN}")), ("logs", "")])).await;
+    let said = run(&cluster, "route add http://a.x/admin/log logs").await;
+    assert!(said.contains("http://a.x/admin/log is no longer restricted"), "{said}");
 }

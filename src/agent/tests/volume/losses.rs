@@ -119,7 +119,8 @@ async fn a_volume_that_is_gone_continues_on_the_advised_replica() {
 #[tokio::test]
 async fn an_older_pool_is_noticed_although_it_has_the_newest_snapshot() {
     let cluster = TestCluster::with_containers(1).await;
-    let (master, volume) = write(&cluster, &file("lag-limit: 2h").replace("1s", "1h"), "paid").await;
+    let (master, volume) =
+        write(&cluster, &file("lag-limit: 2h").replace("1s", "1h"), "paid").await;
     let backend = &master.cx.backend;
     let earlier = backend.read_stamp(volume).unwrap();
     sleep(Duration::from_secs(20)).await;

@@ -45,6 +45,7 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("GET", "/v1/backups", "The state of the backups", None, Reply::Json(reply::<BackupStatus>)),
     ("GET", "/v1/local-data", "The containers with data outside their volumes", None, Reply::Json(reply::<LocalDataList>)),
     ("GET", "/v1/network", "The containers' addresses", None, Reply::Json(reply::<NetworkStatus>)),
+    ("POST", "/v1/network/trust", "Trust a range of nodes' addresses, or take that back", Some(request::<TrustRequest>), Reply::Json(reply::<NetworkStatus>)),
     ("POST", "/v1/network", "Change the containers' address range", Some(request::<RangeRequest>), Reply::Json(reply::<NetworkStatus>)),
     ("POST", "/v1/replacements", "Replace a lost member of a database cluster", Some(request::<ReplaceRequest>), Reply::Json(reply::<Promoted>)),
     ("GET", "/v1/names", "What the names of each project stand for", None, Reply::Json(reply::<ClusterNames>)),

@@ -129,7 +129,12 @@ fn forward_auth(route: &mut Section, log: &mut Log) -> Option<ForwardAuth> {
         log.refuse(entry.line, &fields.path, "it needs a 'service'", hint);
     }
     fields.finish_own(&FORWARD_AUTH, log);
-    Some(ForwardAuth { service: service?, path: path.unwrap_or_else(|| "/".to_owned()), headers })
+    Some(ForwardAuth {
+        service: service?,
+        project: None,
+        path: path.unwrap_or_else(|| "/".to_owned()),
+        headers,
+    })
 }
 
 fn header_names(node: &Node, path: &str) -> Result<Vec<String>, Problem> {

@@ -15,15 +15,15 @@ const RTM_DELRULE: u16 = 33;
 const RTM_GETRULE: u16 = 34;
 const RTN_UNREACHABLE: u8 = 7;
 const RTN_THROW: u8 = 9;
-const RTNH_F_ONLINK: u32 = 4;
+pub(super) const RTNH_F_ONLINK: u32 = 4;
 const FIB_RULE_INVERT: u32 = 2;
 const FRA_SRC: u16 = 2;
 const FRA_IIFNAME: u16 = 3;
-const FRA_PRIORITY: u16 = 6;
+pub(super) const FRA_PRIORITY: u16 = 6;
 /// `RTA_TABLE` and `FRA_TABLE`.
-const TABLE: u16 = 15;
+pub(super) const TABLE: u16 = 15;
 /// The size of `struct rtmsg` and of `struct fib_rule_hdr`.
-const HEADER_BYTES: usize = 12;
+pub(super) const HEADER_BYTES: usize = 12;
 /// After the older rule of [`Links::deliver_marked`], which has the same, and before the main table.
 const PRIORITY: u32 = 32_765;
 const DIVERTED_TABLE: u32 = 101;
@@ -38,7 +38,7 @@ fn source_of(message: &[u8]) -> Option<Ipv4Addr> {
     (table > 255).then(|| table.into())
 }
 
-fn rule_header(source_bits: u8, flags: u32) -> Vec<u8> {
+pub(super) fn rule_header(source_bits: u8, flags: u32) -> Vec<u8> {
     [[AF_INET, 0, source_bits, 0], [0, 0, 0, 1], flags.to_ne_bytes()].concat()
 }
 

@@ -52,8 +52,8 @@ impl Exchange<'_> {
         if let Some(barrier) = barrier.as_ref().filter(|it| round != Some(it.round().into())) {
             barrier.opened.cancelled().await;
         }
-        let client = self.client.filter(|_| request.headers().contains_key(PUBLISHED));
-        match pass.route().pool().open(port, client).await {
+        let address = self.client.filter(|_| request.headers().contains_key(PUBLISHED));
+        match pass.route().pool().open(port, self.session.source(address)).await {
             Ok((io, _slot)) => {
                 let mut response = Response::new(ResponseBody::Full(None));
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

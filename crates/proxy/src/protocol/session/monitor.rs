@@ -19,6 +19,7 @@ use crate::protocol::{Backend, Side};
 use crate::service::encrypted::{Endpoint, Report};
 use crate::service::{Service, TunnelSlot};
 use crate::tunnel::Kind;
+use crate::upstream::pool::Source;
 
 /// The pause between two questions while clients run freely.
 pub(crate) const WAIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,8 +55,11 @@ pub(super) fn number<T: std::str::FromStr>(column: &[u8]) -> Option<T> {
 /// A connection that bypasses the gate, and that no drain waits for.
 async fn connect(endpoint: &Endpoint) -> io::Result<Backend> {
     let route = Arc::clone(&endpoint.route);
-    let (io, _slot) =
-        route.pool().open(Some(endpoint.port), None).await.map_err(io::Error::other)?;
+    let (io, _slot) = route
+        .pool()
+        .open(Some(endpoint.port), Source::default())
+        .await
+        .map_err(io::Error::other)?;
     let side = Side { io, read: BytesMut::new() };
     Ok(Backend { side, slot: TunnelSlot::default(), route, instance: None, kind: Kind::Plain })
 }

@@ -38,9 +38,10 @@ async fn refresh(caller: &Client<'_>, service: &Arc<Service>, client_name: &str)
     if locked(&service.smtp).asked.is_some_and(|asked| now < asked + MAX_AGE) {
         return;
     }
+    // Other clients do not wait for this probe.
+    locked(&service.smtp).asked = Some(now);
     let reaching = Server::reach(caller, Arc::clone(service), client_name);
     if let Ok(Ok(Ok(server))) = tokio::time::timeout(PROBE_TIMEOUT, reaching).await {
         server.leave().await;
     }
-    locked(&service.smtp).asked = Some(now);
 }

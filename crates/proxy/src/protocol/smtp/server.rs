@@ -143,14 +143,18 @@ impl Server {
         Ok(server)
     }
 
-    /// Begins a message. What is said against that, if anything is.
-    pub(super) async fn begin(mut self, sender: &Sender) -> io::Result<(Self, Option<Reply>)> {
+    /// Begins a message, and returns any refusal. A client that could still begin TLS is told if the server demands it.
+    pub(super) async fn begin(
+        mut self,
+        sender: &Sender,
+        client_may_secure: bool,
+    ) -> io::Result<(Self, Option<Reply>)> {
         if sender.needs_utf8() && !self.can("SMTPUTF8") {
             let text = "5.6.7 flocker: the service's server accepts only ASCII addresses";
             return Ok((self, Some(Reply::new(550, text))));
         }
         let mut reply = self.ask(sender.command(&self.can)).await?;
-        if reply.code == TLS_REQUIRED && self.can("STARTTLS") {
+        if reply.code == TLS_REQUIRED && self.can("STARTTLS") && !client_may_secure {
             self = self.secure().await?;
             reply = self.ask(sender.command(&self.can)).await?;
         }

@@ -44,13 +44,13 @@ async fn connections_are_counted_bounded_and_reused() {
     let pool = pool(Target::Backend(address), config);
     let epoch = Epoch { generation: 1, counter: 1 };
     let route = Arc::new(Route::new(Place::Local { address, epoch }, Arc::clone(&pool)));
-    let (mut first, is_new) = pool.get(false, None).await.expect("connects");
+    let (mut first, is_new) = pool.get(false, Source::default()).await.expect("connects");
     assert!(is_new && first.is_alive().await);
-    let (_second, _) = pool.get(false, None).await.expect("connects");
-    let full = pool.get(false, None).await.expect_err("both are in use");
+    let (_second, _) = pool.get(false, Source::default()).await.expect("connects");
+    let full = pool.get(false, Source::default()).await.expect_err("both are in use");
     assert!(matches!(full, ConnectError::Full(2)), "{full}");
     first.give_back(&route);
-    let (_again, is_new) = pool.get(false, None).await.expect("reuses");
+    let (_again, is_new) = pool.get(false, Source::default()).await.expect("reuses");
     assert!(!is_new);
 }
 
@@ -61,7 +61,7 @@ async fn a_connection_that_was_closed_while_unused_is_not_reused() {
     let pool = pool(Target::Backend(address), ProxyConfig::default());
     let epoch = Epoch { generation: 1, counter: 1 };
     let route = Arc::new(Route::new(Place::Local { address, epoch }, Arc::clone(&pool)));
-    let (mut upstream, _) = pool.get(false, None).await.expect("connects");
+    let (mut upstream, _) = pool.get(false, Source::default()).await.expect("connects");
     let (accepted, _) = listener.accept().await.expect("accept");
     assert!(upstream.is_alive().await);
     upstream.give_back(&route);
@@ -70,13 +70,16 @@ async fn a_connection_that_was_closed_while_unused_is_not_reused() {
     let witness = TcpStream::connect(address).await.expect("connects");
     drop((accepted, listener.accept().await.expect("accept")));
     assert_eq!(witness.peek(&mut [0]).await.expect("its end"), 0);
-    assert!(pool.reuse(false, None).await.is_none(), "a dead connection was handed out");
+    assert!(
+        pool.reuse(false, Source::default()).await.is_none(),
+        "a dead connection was handed out"
+    );
 }
 
 #[tokio::test]
 async fn a_failed_dial_says_which_node_and_why() {
     let node = StoreId::from_bytes([3; 16]);
     let pool = pool(Target::Peer(node), ProxyConfig::default());
-    let error = pool.get(false, None).await.expect_err("no way").to_string();
+    let error = pool.get(false, Source::default()).await.expect_err("no way").to_string();
     assert!(error.contains(&node.to_string()) && error.contains("no way"), "{error}");
 }

@@ -16,13 +16,15 @@ type Script = fn(&str, bool) -> &'static str;
 
 /// A server that begins TLS after an answer with the word `begin`.
 async fn server(mesh: &Mesh, greeting: &'static str, script: Script) -> SocketAddr {
-    let own = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
-    let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+    let own = rcgen::generate_simple_self_signed(["server".to_owned()]).expect("the server works");
+    let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).expect("the server works");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let tls =
-        tls.unwrap().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key);
-    let acceptor = TlsAcceptor::from(Arc::new(tls.unwrap()));
+    let tls = tls
+        .expect("the server works")
+        .with_no_client_auth()
+        .with_single_cert(vec![own.cert.der().clone()], key);
+    let acceptor = TlsAcceptor::from(Arc::new(tls.expect("the server works")));
     raw_backend(mesh, move |_, stream| {
         let acceptor = acceptor.clone();
         async move {
@@ -36,7 +38,8 @@ async fn server(mesh: &Mesh, greeting: &'static str, script: Script) -> SocketAd
                     break;
                 }
             }
-            let mut client = Lines::new(acceptor.accept(client.0.into_inner()).await.unwrap());
+            let mut client =
+                Lines::new(acceptor.accept(client.0.into_inner()).await.expect("the server works"));
             while let Some(line) = client.hear().await {
                 client.say(script(&line, true)).await;
             }

@@ -152,6 +152,11 @@ impl Draft {
             authority,
             project: Some(&wanted.project),
             services: wanted.specs().collect(),
+            removed_services: present
+                .specs()
+                .map(|own| own.id)
+                .filter(|id| !wanted.has(*id))
+                .collect(),
             written: wanted.active_routes().map(|route| &route.spec).collect(),
             removed: own.collect(),
         };

@@ -26,6 +26,8 @@ use crate::model::Guid;
 /// The log is mirrored at most so often before the freeze, until a pass writes less than [`SHORT_PASS_BYTES`].
 const MAX_PASSES: usize = 3;
 const SHORT_PASS_BYTES: u64 = 1024 * 1024;
+/// The most that is read while a service is frozen, apart from the largest file: 16 of PostgreSQL's segments.
+const MAX_FROZEN_BYTES: u64 = 256 << 20;
 
 /// Both copies of a log.
 pub(super) struct Log {
@@ -131,6 +133,9 @@ impl Volume {
         }
         let frozen = Frozen::new(quiesce);
         let is_stopped = frozen.holds() || quiesce.is_idle();
+        if !quiesce.is_idle() {
+            require_short_freeze(&work.mirror, &log.outside)?;
+        }
         self.update_mirror(work, &log, raised)?;
         // A freeze can fail or be cut short, and a writer can start during it. So the log itself is checked.
         let verify = || {
@@ -196,6 +201,18 @@ impl Volume {
         let stage = locked(&self.stages).get(guid).copied();
         Ok(stage.filter(|stage| stage.uuid == info.parent).unwrap_or(info))
     }
+}
+
+/// Fails if a running service would have to wait long for the mirror.
+fn require_short_freeze(mirror: &Mirror, log: &Root) -> Result<()> {
+    let sizes = mirror.pending(log)?;
+    let largest = sizes.iter().copied().max().unwrap_or(0);
+    if sizes.into_iter().fold(0, u64::saturating_add) - largest <= MAX_FROZEN_BYTES {
+        return Ok(());
+    }
+    let error =
+        io::Error::new(io::ErrorKind::ResourceBusy, "it is written faster than it can be copied");
+    Err(BackendError::io("copy the log", log.display(b""), error))
 }
 
 /// Fails if the log was written to since the last update. Unless its writers are stopped, that must be certain.

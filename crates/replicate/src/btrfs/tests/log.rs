@@ -280,6 +280,30 @@ fn a_snapshot_has_the_log_of_its_one_freeze_or_fails() {
 }
 
 #[test]
+fn a_freeze_that_would_be_long_costs_the_snapshot_instead() {
+    /// Adds so many segments of 100 MiB just before it is frozen.
+    #[derive(Debug)]
+    struct Burst(PathBuf, u8);
+
+    impl Quiesce for Burst {
+        fn freeze(&self) -> bool {
+            let add = |number| {
+                File::create(self.0.with_extension(format!("{number}")))?.set_len(100 << 20)
+            };
+            (0..self.1).try_for_each(add).is_ok()
+        }
+
+        fn thaw(&self) {}
+    }
+
+    let machine = Machine::already_split();
+    let burst = |count| Burst(machine.live.join(SEGMENT), count);
+    let error = machine.snapshot(2, &burst(4)).unwrap_err().to_string();
+    assert!(error.contains("faster than it can be copied"), "{error}");
+    machine.snapshot(3, &burst(3)).unwrap();
+}
+
+#[test]
 fn a_writer_that_escapes_the_freeze_never_gets_a_table_ahead_of_its_log() {
     let machine = Machine::already_split();
     let names = [SEGMENT, "db/table"];

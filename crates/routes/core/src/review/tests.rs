@@ -121,6 +121,8 @@ fn going_back_after_down_keeps_each_restriction() {
         (SITE, "web http://a.x, admin http://a.x/admin", "http://a.x/admin", "password"),
         (SITE, "web http://a.x, web http://a.x/admin/log", "http://a.x/admin/log", "password"),
         (SITE, "web https://a.x", "https://a.x/admin", "password"),
+        ("web https://a.x password", "web http://a.x, web https://a.x", "http://a.x", "password"),
+        ("web https://a.x password", "web http://a.x/api", "http://a.x/api", "password"),
         (SITE, "web http://*.x", "http://a.x/admin", "password"),
         (SITE, "web http://*.x", "http://a.x/page", "web"),
         (SITE, "admin http://a.x", "http://a.x/admin", "NoService"),
@@ -193,6 +195,7 @@ fn an_added_route_has_the_restrictions_of_its_service() {
         ("web http://a.x before", "http://a.x/page", "web"),
         ("web http://a.x before, web http://c.x password", "http://a.x/page", "web"),
         ("web http://b.x added, web http://c.x password", "http://b.x/page", "password"),
+        ("web http://a.x added, web http://c.x password", "http://a.x/page", "password"),
     ] {
         let cluster = Cluster::of(&format!("web http://a.x/admin password, {routes}"));
         assert_eq!(cluster.access(url), expected, "{routes}: {url}");
@@ -207,4 +210,31 @@ fn only_the_owner_of_a_shared_host_can_return_to_it() {
     let obstacle = |project| cluster.sites().obstacle(&root, Some(&name(project)));
     assert_eq!(obstacle("shop"), None);
     assert!(obstacle("other").is_some());
+}
+
+#[test]
+fn an_added_route_has_a_restriction_that_is_only_stored() {
+    let mut cluster = Cluster::default();
+    cluster.deploy(SITE);
+    cluster.change("", &Authority::Removal);
+    cluster.change("web http://a.x", &Authority::GoingBack);
+    let command = Authority::RouteCommand { removed: None };
+    cluster.change("web http://a.x, web http://b.x added", &command);
+    assert_eq!(
+        [cluster.access("http://b.x/admin"), cluster.access("http://b.x")],
+        ["password", "web"]
+    );
+}
+
+#[test]
+fn a_deployment_names_what_it_opens_under_another_scheme_or_below_a_closed_path() {
+    for (last, next, url) in [
+        ("web https://a.x password", "web http://a.x", "http://a.x"),
+        ("admin http://a.x/admin password", "web http://a.x/admin/log", "http://a.x/admin/log"),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.deploy(last);
+        let warnings = cluster.deploy(next);
+        assert!(warnings.contains(&format!("{url} is no longer restricted")), "{warnings}");
+    }
 }

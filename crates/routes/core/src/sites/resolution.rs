@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use flocker_base::ServiceId;
-use flocker_manifest::route::rules::{Address, Rule, is_extended, needs_rule};
+use flocker_manifest::route::rules::{Address, Rule, inherits, is_extended, needs_rule};
 use flocker_model::RouteKey;
 
 use super::{Entry, Sites, StoredRule, excluding, roots};
@@ -135,23 +135,28 @@ impl Sites<'_> {
             }
         }
         for entry in self.entries().filter(|entry| entry.inherits) {
-            self.inherit(entry, &mut all);
+            let service = self.services.get(&entry.spec.service);
+            Self::inherit(entry, service.into_iter().flat_map(|own| &own.rules.0), &mut all);
         }
         all
     }
 
-    /// Restricts the paths of a route that its service restricts on that host, or else on any.
-    fn inherit<'s>(&'s self, entry: &'s Entry<'_>, all: &mut InForce<'s>) {
-        let Some(service) = self.services.get(&entry.spec.service) else { return };
+    /// Restricts the paths of a route that these rules of its service restrict.
+    fn inherit<'s>(
+        entry: &'s Entry<'_>,
+        rules: impl Iterator<Item = (&'s String, &'s Rule)>,
+        all: &mut InForce<'s>,
+    ) {
         let Some(target) = all.0.get(&entry.address).filter(|own| own.rule.is_ok()).cloned() else {
             return;
         };
-        let rules = service.rules.0.iter();
         let rules = rules.filter(|(_, rule)| rule.restricts() && rule.redirect.is_none());
         let mut sources =
             Vec::from_iter(rules.filter_map(|(url, rule)| Some((Address::of_url(url)?, rule))));
-        if sources.iter().any(|(source, _)| source.host == entry.address.host) {
-            sources.retain(|(source, _)| source.host == entry.address.host);
+        // A route that is older than its service's restrictions gets only those of its own host.
+        let is_on_host = |(source, _): &(Address<'_>, _)| source.host == entry.address.host;
+        if !inherits(&entry.spec.key) && sources.iter().any(is_on_host) {
+            sources.retain(is_on_host);
         }
         // By the path that the service sees. Longer paths come later, and replace shorter ones.
         let mut by_path = BTreeMap::new();
@@ -174,13 +179,23 @@ impl Sites<'_> {
     /// The routes in force.
     pub fn in_force(&self) -> InForce<'_> {
         let mut all = self.declared();
+        for entry in self.entries().filter(|entry| inherits(&entry.spec.key)) {
+            if all.0.get(&entry.address).is_some_and(Target::is_open) {
+                let elsewhere = self.stored_for(entry.spec.service).filter(|(url, _)| {
+                    Address::of_url(url).is_some_and(|own| own.host != entry.address.host)
+                });
+                Self::inherit(entry, elsewhere, &mut all);
+            }
+        }
         for (url, stored) in self.stored.iter().filter(|(_, stored)| stored.rule.restricts()) {
             let Some(address) = Address::of_url(url) else { continue };
-            // While the address has a route, its deployment has decided about the other scheme.
+            // While the address has its own restriction, its deployment has decided about the other scheme.
             let other = Address { is_tls: !address.is_tls, ..address };
             let is_own =
                 |target: &Target| self.project_of(target.service) == stored.project.as_ref();
-            if !all.0.contains_key(&address)
+            let is_decided = all.0.get(&address).is_some_and(|own| !own.is_open())
+                || self.stored.get(&other.to_string()).is_some_and(|own| own.rule.is_open());
+            if !is_decided
                 && all.find(other).is_some_and(|(_, target)| target.is_open() && is_own(target))
             {
                 self.keep_restricted(other, stored, &mut all);

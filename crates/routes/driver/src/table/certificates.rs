@@ -53,7 +53,9 @@ impl Certificates {
     ) -> HashMap<SecretName, Credential> {
         let known = &mut self.0;
         let mut former = std::mem::take(known);
-        for name in view.routes().filter_map(|route| route.spec.certificate.as_ref()) {
+        let dormant = crate::maintenance::dormant_routes(view);
+        let routes = view.routes().map(|route| &route.spec).chain(&dormant);
+        for name in routes.filter_map(|route| route.certificate.as_ref()) {
             let Some(secret) = view.secret(name) else { continue };
             if known.contains_key(name) {
                 continue;

@@ -1,5 +1,7 @@
 //! Turns the hosts that have rules into the proxy's routes. Pure.
 
+use std::net::IpAddr;
+
 use flocker_gossip::model::SecretName;
 use flocker_manifest::route::rules::Rule;
 use flocker_proxy::{ForwardAuth, Htpasswd, HttpRoute, Redirect, RouteTable, TrustedNet};
@@ -61,13 +63,13 @@ fn configure(
 ) -> Result<(), String> {
     // It comes first, so that the service's other routes lose the headers that it names even if this one is closed.
     if let Some(own) = &rule.forward_auth {
-        let service = sites.service_named(&own.service);
+        let service = sites.asked_service(route.service, own);
         let parsed = ForwardAuth::new(service.unwrap_or(route.service), &own.path, &own.headers);
         route.forward_auth =
             Some(parsed.ok_or("its 'forward-auth' has an invalid path or header")?);
         if service.is_none() {
             return Err(format!(
-                "its 'forward-auth' names service {}, which does not exist",
+                "its 'forward-auth' names service {}, which no longer exists in its project",
                 own.service
             ));
         }
@@ -82,6 +84,10 @@ fn configure(
 }
 
 pub(crate) fn networks(texts: &[String]) -> Result<Vec<TrustedNet>, String> {
-    let parsed: Result<_, _> = texts.iter().map(|text| text.parse::<TrustedNet>()).collect();
+    let parse = |text: &String| match text.parse::<IpAddr>() {
+        Ok(one) => format!("{one}/{}", if one.is_ipv4() { 32 } else { 128 }).parse::<TrustedNet>(),
+        Err(_) => text.parse(),
+    };
+    let parsed: Result<_, _> = texts.iter().map(parse).collect();
     parsed.map_err(|error| error.to_string())
 }
