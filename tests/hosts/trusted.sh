@@ -36,9 +36,10 @@ check 'status says why a pair keeps the tunnel' grep -q 'host-1 and host-2 use t
 equal 'nothing is readable outside the trusted range' 'no no' "$(plaintext)"
 
 from client talk server 7000 8 >early &
+early=$!
 check 'the command warns' grep -q 'not encrypted' <(flocker network trust 10.77.0.0/24)
 check 'all pairs use VXLAN' soon 20 has_paths 3
-check 'a connection that was open goes on' wait $!
+check 'a connection that was open goes on' wait $early
 equal 'packets and forwarded requests take it' 'yes yes' "$(plaintext)"
 check 'no datagram is lost for its size' from client datagrams server 7000
 address=$(from server address)
@@ -46,17 +47,18 @@ refute 'networks stay isolated' from stranger talk "$address" 7000 0.1
 router=$(find "/proc/$(agent 1)/fd" -lname 'net:*' -exec nsenter --net={} ip link show tunnel \; -print 2>/dev/null | tail -n 1)
 routers=$(nsenter --net="$router" ip -4 route show table all | grep -Eo '\b(24[89]|25[01])(\.[0-9]+){3}' | sort -u)
 equal 'the routers have addresses' 3 "$(wc -l <<<"$routers")"
-for router in $routers; do refute "a container cannot connect to router $router" from client connect "$router" 61901; done
+for own in $routers; do refute "a container cannot connect to router $own" from client connect "$own" 61901; done
 
 for direction in INPUT OUTPUT; do
   from client talk server 7000 7 >direct &
   direct=$!
   forwarded talk 7 >proxied &
+  proxied=$!
   sleep 2
   setup inside 2 iptables -I $direction -p udp --dport 4526 -j DROP
   check "blocked $direction: the pairs fall back" soon 10 has_paths 1
   check "blocked $direction: status says why" grep -q 'do not pass UDP port 4526' <(flocker status)
-  check "blocked $direction: the forwarded connection goes on" wait $!
+  check "blocked $direction: the forwarded connection goes on" wait $proxied
   check "blocked $direction: the containers' connection goes on" wait $direct
   echo "longest waits in seconds: $(<direct) between containers, $(<proxied) forwarded"
   setup inside 2 iptables -D $direction -p udp --dport 4526 -j DROP
@@ -68,6 +70,16 @@ check 'a path that drops large packets is given up' soon 15 has_paths 1
 check 'large packets then take the tunnel' from client talk server 7000 0.5
 setup inside 2 iptables -D INPUT -p udp --dport 4526 -m length --length 1400: -j DROP
 setup soon 20 has_paths 3
+
+routes_of_host_1() { nsenter --net="$router" ip -4 route | grep -c 'dev vx'; }
+has_no_routes() { [ "$(routes_of_host_1)" = 0 ]; }
+refute 'the router has routes over VXLAN' has_no_routes
+setup kill -STOP "$(agent 1)"
+check 'they expire while its agent hangs' soon 8 has_no_routes
+# Its parent, nsenter, has stopped with it.
+setup kill -CONT "$(agent 1)" $(($(ps -o ppid= -p "$(agent 1)")))
+check 'they return with it' soon 40 has_paths 3
+check 'and lead to the containers again' soon 20 from client talk server 7000 0.1
 
 forwarded talk 4 >late &
 sleep 1

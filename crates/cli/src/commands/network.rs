@@ -38,6 +38,6 @@ async fn trust(context: &Context, range: String, force: bool, remove: bool) -> R
     match (context.json(), context.quiet()) {
         (true, _) => output::document(status),
         (false, true) => Ok(()),
-        (false, false) => output::result(&render::network::trust_changed(&status)),
+        (false, false) => output::result(&render::network::trust_changed(&status, remove)),
     }
 }

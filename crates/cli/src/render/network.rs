@@ -53,16 +53,19 @@ pub(super) fn paths(paths: &[NodePath], style: &Style) -> String {
     text
 }
 
-pub(crate) fn trust_changed(status: &NetworkStatus) -> String {
+pub(crate) fn trust_changed(status: &NetworkStatus, is_removal: bool) -> String {
+    let ranges = clean(&status.trusted.join(", "));
     if status.trusted.is_empty() {
         return "No range is trusted: all traffic between nodes is encrypted.\n".to_owned();
     }
+    if is_removal {
+        return format!("Traffic in that range is encrypted again. Still trusted: {ranges}\n");
+    }
     format!(
-        "Trusted: {}\n\
+        "Trusted: {ranges}\n\
          Traffic between the nodes there is not encrypted, and any machine in the range\n\
          can read and forge it. It needs UDP port 4526, which no other machine should\n\
-         reach. 'flocker network ls' shows the path that each pair of nodes uses.\n",
-        clean(&status.trusted.join(", "))
+         reach. 'flocker network ls' shows the path that each pair of nodes uses.\n"
     )
 }
 
