@@ -36,7 +36,7 @@ const MAX_FAILURES: u32 = 3;
 const BACK_OFF: Duration = Duration::from_secs(15);
 /// The time between two attempts to give the address to a node that serves more routes.
 const FOLLOW_EVERY: Duration = Duration::from_secs(5);
-/// A node that has given the address up for that does not do so again for this long.
+/// A node that has delayed new connections for that does not do so again for this long.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Controller {
@@ -306,7 +306,7 @@ impl Controller {
     /// Returns when another node serves more routes, and no connection is left. New connections wait for the open
     /// ones only once, just after a service has left this node.
     async fn until_routes_are_elsewhere(&self) {
-        let mut served = self.state().report.local_routes;
+        let (mut served, mut preferred) = (self.state().report.local_routes, false);
         loop {
             sleep(FOLLOW_EVERY).await;
             let Some(floating) = self.read() else { return };
@@ -316,14 +316,20 @@ impl Controller {
             };
             // A UDP flow has no end that the node could wait for.
             let has_flows = has_udp_routes(&self.cx);
-            if has_flows || self.cx.now() < may_follow_at || !floating.prefers_another(self.cx.me) {
+            let prefers = floating.prefers_another(self.cx.me);
+            // A restart of a service is over by the second check.
+            let is_lasting = std::mem::replace(&mut preferred, prefers) && prefers;
+            if has_flows || self.cx.now() < may_follow_at || !is_lasting {
                 served = served.max(serves);
                 continue;
             }
             let has_moved = std::mem::replace(&mut served, serves) > serves;
             let patience = if has_moved { DRAIN_TIMEOUT } else { Duration::ZERO };
-            if self.interfaces.drain_without_loss(self.address, patience).await {
+            let is_drained = self.interfaces.drain_without_loss(self.address, patience).await;
+            if is_drained || has_moved {
                 self.state().may_follow_at = self.cx.now() + FOLLOW_PAUSE;
+            }
+            if is_drained {
                 return;
             }
         }

@@ -85,12 +85,6 @@ impl Kernel {
         timeout(limit, closed).await.is_ok()
     }
 
-    async fn accept_new(&self, address: IpAddr) {
-        if locked(&self.draining).extract_if(.., |other| *other == address).count() > 0 {
-            self.update_filters().await;
-        }
-    }
-
     async fn update_filters(&self) {
         let (draining, filtering) = (Arc::clone(&self.draining), Arc::clone(&self.filtering));
         let update = spawn_blocking(move || {
@@ -149,7 +143,9 @@ impl Interfaces for Kernel {
         }
         let is_drained = self.defer_and_wait(address, patience.max(DRAIN_POLL * 3)).await;
         if !is_drained {
-            self.accept_new(address).await;
+            // A drain may have begun meanwhile, and keeps its own entry.
+            locked(&self.draining).extract_if(.., |other| *other == address).next();
+            self.update_filters().await;
         }
         is_drained
     }
@@ -160,13 +156,15 @@ impl Interfaces for Kernel {
             child.kill().await?;
         }
         spawn_blocking(move || floating::remove(address)).await??;
-        self.accept_new(address).await;
+        if locked(&self.draining).extract_if(.., |other| *other == address).count() > 0 {
+            self.update_filters().await;
+        }
         Ok(())
     }
 }
 
 async fn is_in_use(address: IpAddr) -> bool {
-    spawn_blocking(move || connections::any_open(address)).await.unwrap_or(false)
+    spawn_blocking(move || connections::any_open(address)).await.unwrap_or(true)
 }
 
 /// Gives a guard its next deadline. The error is what the guard has said before it ended.

@@ -183,11 +183,15 @@ fn publish(cx: &Context, mut services: BTreeMap<ServiceId, Service>, nodes: &Nod
         }
         cx.network.wake();
         // The routes come first, because the new directory releases the connections that waited for a move.
-        cx.network.directory.send_modify(|directory| {
-            *directory = Arc::new(next);
+        let next = Arc::new(next);
+        let set_routes = || {
             let vxlan = cx.dialer.trusted().vxlan.clone();
-            vxlan.inspect(|vxlan| vxlan.set_directory(Arc::clone(directory)));
-        });
+            vxlan.inspect(|vxlan| vxlan.set_directory(&next));
+        };
+        set_routes();
+        cx.network.directory.send_replace(Arc::clone(&next));
+        // VXLAN may have been opened in between.
+        set_routes();
     }
 }
 
@@ -299,8 +303,8 @@ async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
         passed.notified().await;
         let (directory, is_crowded) = (cx.network.directory.borrow().clone(), router.is_crowded());
         let vxlan = cx.dialer.trusted().vxlan.clone();
-        let limits =
-            (is_crowded, locked(&cx.network.owners).clone(), vxlan.and_then(|it| it.mtu()));
+        let owners = locked(&cx.network.owners).clone();
+        let limits = (is_crowded, owners, vxlan.and_then(|it| it.mtu()));
         if inputs.as_ref().is_some_and(|(known, local, known_limits)| {
             Arc::ptr_eq(known, &directory)
                 && *local == *cx.network.local()

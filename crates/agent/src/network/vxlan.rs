@@ -82,7 +82,7 @@ async fn open(cx: &Context, address: IpAddr) -> Result<Arc<Vxlan>, String> {
     let vxlan = Arc::new(Vxlan::open(router, own).await.map_err(|error| error.to_string())?);
     // Under the lock, so that a newer directory is set after this one.
     let directory = cx.network.directory.borrow();
-    vxlan.set_directory(Arc::clone(&directory));
+    vxlan.set_directory(&directory);
     cx.dialer.trusted().vxlan = Some(Arc::clone(&vxlan));
     drop(directory);
     Ok(vxlan)
@@ -105,7 +105,8 @@ fn wanted_peers(cx: &Context, own: End) -> Vec<End> {
         is_wanted.then(|| End::new(*node, member.facts.data.ip(), mac))
     };
     let mut peers: Vec<_> = members.nodes.iter().filter_map(peer).collect();
-    peers.retain(|_| !cx.removed.is_set());
+    // Only the rules shut a replaced member out.
+    peers.retain(|_| !cx.removed.is_set() && *cx.network.has_rules.borrow());
     // Of two routers with one address, only the first can be reached.
     peers.sort_by_key(|peer| router_address(peer.node));
     peers.dedup_by_key(|peer| router_address(peer.node));
@@ -115,6 +116,7 @@ fn wanted_peers(cx: &Context, own: End) -> Vec<End> {
 async fn follow_peers(cx: &Context, vxlan: &Arc<Vxlan>) -> anyhow::Result<()> {
     let (mut map, mut members, mut reports) =
         (cx.map.watch(), cx.members.clone(), cx.network.peers.subscribe());
+    let mut has_rules = cx.network.has_rules.subscribe();
     let (mut applied, mut failure) = (None, None);
     let mut sweeps = interval(SWEEP);
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -139,6 +141,7 @@ async fn follow_peers(cx: &Context, vxlan: &Arc<Vxlan>) -> anyhow::Result<()> {
             changed = map.changed() => changed?,
             changed = members.changed() => changed?,
             changed = reports.changed() => changed?,
+            changed = has_rules.changed() => changed?,
             _ = sweeps.tick() => applied = None,
         }
     }

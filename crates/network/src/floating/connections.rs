@@ -66,7 +66,7 @@ fn drop_syn(address: IpAddr) -> Vec<SockFilter> {
     reversed.into_iter().rev().collect()
 }
 
-/// Whether a TCP connection to this address is open.
+/// Whether a TCP connection to this address is open, or may be.
 #[must_use]
 pub fn any_open(address: IpAddr) -> bool {
     let mapped = match address {
@@ -76,7 +76,11 @@ pub fn any_open(address: IpAddr) -> bool {
     [("tcp", address), ("tcp6", mapped)].into_iter().any(|(table, address)| {
         let hex = |word| format!("{:08X}", u32::from_ne_bytes(word));
         let local = words(address).into_iter().map(hex).collect::<String>() + ":";
-        let table = fs::read_to_string(format!("/proc/self/net/{table}")).unwrap_or_default();
+        let table = match fs::read_to_string(format!("/proc/self/net/{table}")) {
+            Ok(table) => table,
+            // A kernel without IPv6 lacks its table.
+            Err(error) => return error.kind() != io::ErrorKind::NotFound,
+        };
         table.lines().any(|line| {
             let mut fields = line.split_whitespace();
             fields.nth(1).is_some_and(|field| field.starts_with(&local))

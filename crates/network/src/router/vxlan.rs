@@ -153,10 +153,12 @@ impl Vxlan {
     }
 
     /// Routes the containers of this directory.
-    pub fn set_directory(&self, directory: Arc<Directory>) {
+    pub fn set_directory(&self, directory: &Arc<Directory>) {
         let mut devices = locked(&self.devices);
-        devices.directory = directory;
-        devices.route();
+        if !Arc::ptr_eq(&devices.directory, directory) {
+            devices.directory = Arc::clone(directory);
+            devices.route();
+        }
     }
 
     /// Sends a heartbeat to each peer, and uses the paths that work.

@@ -278,9 +278,6 @@ impl Dialer {
         returning: Option<u32>,
     ) -> io::Result<Result<Backend, ErrorResponse>> {
         let Self { shared, service, origin, port, introduction, shutdown } = self;
-        // Without a client, the node logs in for itself, with a secret.
-        let is_cleartext = origin.is_cleartext() && client.is_some();
-        let origin = origin.with_cleartext(is_cleartext);
         let target = tcp::Target { port, early: 0, is_resumable: true, poll, returning };
         let reached = tcp::reach(shared, &service, origin, client, target, &shutdown);
         let mut server = match reached.await.ok_or(io::ErrorKind::ConnectionAborted)? {
@@ -297,14 +294,16 @@ impl Dialer {
 impl Connection<'_> {
     /// Connects to the service, waiting at its gate if need be.
     async fn dial(&mut self) -> io::Result<Result<Backend, ErrorResponse>> {
-        self.dialer().dial(Some(socket_of(&self.client.io)), None, None).await
+        let dialer = Dialer { origin: self.origin.clone(), ..self.dialer() };
+        dialer.dial(Some(socket_of(&self.client.io)), None, None).await
     }
 
+    /// Its connections are always encrypted between nodes, because the node may log in on them with a secret.
     fn dialer(&self) -> Dialer {
         Dialer {
             shared: Arc::clone(&self.shared),
             service: Arc::clone(&self.service),
-            origin: self.origin.clone(),
+            origin: self.origin.clone().with_cleartext(false),
             port: self.port,
             introduction: self.introduction.clone(),
             shutdown: self.shutdown.clone(),
