@@ -76,7 +76,8 @@ async fn speaks_as_another(case: &mut Case<'_>, first: &NodeIdentity) -> Result<
     let deadline = SystemClock.boot() + NEW_NODE;
     for node in 0..case.mesh.nodes().len() {
         while let Err(error) = say(case, node, &member, (start, None), &said).await {
-            let is_early = error.to_string().contains("has not learned of your admission");
+            // If the refusal interrupts a write, it is only the cause of that error.
+            let is_early = format!("{error:#}").contains("has not learned of your admission");
             ensure!(is_early && SystemClock.boot() < deadline, "{error:#}");
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
