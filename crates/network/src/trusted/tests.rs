@@ -51,7 +51,9 @@ fn a_path_that_drops_full_size_packets_is_not_used() {
 
 #[test]
 fn a_heartbeat_for_another_address_or_a_short_one_is_ignored() {
-    let (mut end, now, own) = (Liveness::default(), BootTime::default(), Mac::new([1; 6]));
+    let mut end = Liveness::default();
+    let now = BootTime::default();
+    let own = Mac::new([1; 6]);
     end.receive(now, own, &[&Mac::new([2; 6]).0[..], &[1, 1]].concat());
     end.receive(now, own, &[&own.0[..], &[1]].concat());
     assert!(!end.update(now));
