@@ -11,13 +11,14 @@ use flocker_agent::context::rpc_client::{self, call_peer};
 use flocker_agent::diagnosis::examination;
 use flocker_agent::rpc::{Reply, Request, ServiceReport};
 use flocker_agent::service::{docker_stops, pairs, stateless, stats};
+use flocker_agent::state::changes::Changes;
 use flocker_agent::state::operation_records::Subject;
 use flocker_agent::volume::pending_edits::{self, Outcome, master_of};
 use flocker_api::{
     ApiError, ErrorCode, Progress, ServiceChanged, ServiceDetails, ServiceReply, ServiceRequest,
 };
 use flocker_base::{Name, StoreId};
-use flocker_gossip::map::Amendment;
+use flocker_gossip::map::{Amendment, MapView};
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::MAX_INSTANCES;
 use flocker_records::docker_stops::is_marked;
@@ -123,14 +124,43 @@ pub async fn restart(
             text: format!("service {name} was run again"),
         });
     }
-    let (wanted, master) = begin_restart(cx, spec).await?;
+    let (wanted, master) = begin_restart(cx, spec.clone()).await?;
     let text = match master {
         Some(node) => format!("service {name} was restarted on {}", cx.name_of(node)),
         None => format!("all instances of {name} were restarted"),
     };
-    let within = restart_timeout(wanted.stop_grace, wanted.instances);
-    until_settled(cx, &wanted, within, progress).await?;
+    until_restarted(cx, &spec, wanted, progress).await?;
     Ok(ServiceChanged { services: vec![name.clone()], text })
+}
+
+/// Waits for a restart of the definition `before`. A concurrent change may replace `wanted`, for example when a
+/// partition heals. Its instances then never start, so the wait follows the new definition.
+pub async fn until_restarted(
+    cx: &Arc<Context>,
+    before: &ServiceSpec,
+    mut wanted: ServiceSpec,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    let deadline = cx.now() + restart_timeout(wanted.stop_grace, wanted.instances);
+    loop {
+        let successor = |view: &MapView| {
+            let stored = &view.service(&wanted.id)?.spec;
+            (wanted.volume.is_none() && !stored.stopped && *stored != wanted)
+                .then(|| stored.clone())
+        };
+        let mut changes = Changes::of(cx.map.watch());
+        let within = deadline.saturating_since(cx.now());
+        let next = tokio::select! {
+            biased;
+            next = changes.wait_for(|| successor(&cx.map_view())) => next,
+            result = until_settled(cx, &wanted, within, progress) => return result,
+        };
+        if next == *before {
+            let text = format!("a concurrent change has undone the restart of {}", next.name);
+            return Err(ApiError::new(ErrorCode::Busy, text).hint("repeat the command"));
+        }
+        wanted = next;
+    }
 }
 
 fn restart_timeout(stop_grace: Duration, instances: u16) -> Duration {

@@ -38,3 +38,18 @@ async fn a_restart_fails_once_a_stop_has_overtaken_it() {
         assert!(error.message.contains("another command may have stopped"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_restart_follows_a_definition_that_replaces_its_own() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up("services: {web: {image: web}}").await;
+    let (cx, before) = (&cluster.nodes[0].cx, cluster.nodes[0].service("web"));
+    // As if a concurrent deployment had won against the restart's edit.
+    let wanted = ServiceSpec { restarts: 1, ..before.clone() };
+    let progress = mpsc::channel(1).0;
+    let wait =
+        || flocker_releases::services::until_restarted(cx, &before, wanted.clone(), &progress);
+    assert!(wait().await.unwrap_err().message.contains("has undone the restart"));
+    cluster.up("services: {web: {image: web, environment: {V: new}}}").await;
+    wait().await.unwrap();
+}
