@@ -81,10 +81,14 @@ pub fn write_plain(path: &Path, content: &[u8], mode: u32) -> Result<(), Durable
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let temporary = path.with_file_name(name);
+    // In a volume, a service may have left a link under that name.
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io("create", error)),
+        _ => {}
+    }
     let mut file = OpenOptions::new()
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(mode)
         .open(&temporary)
         .map_err(|e| io("create", e))?;

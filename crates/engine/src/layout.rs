@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use flocker_base::{Name, durable};
 use flocker_model::BundleId;
+use rustix::fs::{Mode, OFlags};
 
 use crate::bundle;
 
@@ -114,11 +115,17 @@ fn remove_entry(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Opens a directory, but not a link that a running service has put in its place.
+pub(crate) fn open_directory(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
 /// Gives a directory the owner and mode of another.
 pub(crate) fn make_like(directory: &Path, other: &Path) -> io::Result<()> {
-    let other = fs::metadata(other)?;
-    std::os::unix::fs::chown(directory, Some(other.uid()), Some(other.gid()))?;
-    fs::set_permissions(directory, other.permissions())
+    let (directory, other) = (open_directory(directory)?, fs::metadata(other)?);
+    std::os::unix::fs::fchown(&directory, Some(other.uid()), Some(other.gid()))?;
+    directory.set_permissions(other.permissions())
 }
 
 /// The file that says that a service has populated a member from its image.
@@ -155,9 +162,17 @@ impl Seeded {
         self.root.join(PRIVATE).join(format!("{}.{suffix}", self.member))
     }
 
+    /// Only a regular file is read: a service of a plain volume could have forged the private directory.
+    fn read_private(&self, suffix: &str) -> Option<Vec<u8>> {
+        let path = self.private(suffix);
+        fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
+        fs::read(path).ok()
+    }
+
     /// The last bundle, and the fingerprint of the member when it was last populated.
     fn marker(&self) -> (String, String) {
-        let text = fs::read_to_string(self.private("seed")).unwrap_or_default();
+        let text = self.read_private("seed").and_then(|bytes| String::from_utf8(bytes).ok());
+        let text = text.unwrap_or_default();
         let empty = || blake3::Hasher::new().finalize().to_string();
         text.split_once(' ').map_or_else(|| (String::new(), empty()), |(a, b)| (a.into(), b.into()))
     }
@@ -171,9 +186,12 @@ impl Seeded {
     /// Compares the member with the bundle. It reads the member's files only if the bundle is new.
     ///
     /// # Errors
-    /// If it cannot be told whether the member exists.
+    /// If the member is a link, or it cannot be told whether it exists.
     pub fn state(&self) -> io::Result<Seed> {
         let (member, (last, then)) = (self.root.join(self.member.as_str()), self.marker());
+        if member.is_symlink() {
+            return Err(io::Error::other(format!("{} is a symbolic link", member.display())));
+        }
         Ok(if !fs::exists(&member)? {
             Seed::Missing
         } else if last == self.bundle.to_string() {
@@ -273,6 +291,27 @@ mod tests {
                 assert_eq!(fs::metadata(root.join("data")).expect("exists").mode() & 0o777, 0o710);
             }
         }
+    }
+
+    #[test]
+    fn no_link_of_a_forged_group_is_followed() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let [root, node] = ["root", "node"].map(|it| temporary.path().join(it));
+        [&root.join(PRIVATE), &node].iter().for_each(|it| fs::create_dir_all(it).expect("creates"));
+        let key = node.join("key");
+        fs::write(&key, "secret words").expect("writes");
+        let bundle = BundleId::from_hash(&[1; 32]);
+        let seeded = Seeded { root: root.clone(), member: name("local"), bundle };
+        let link = |target: &Path, path| std::os::unix::fs::symlink(target, path).expect("links");
+        link(&key, seeded.private("seed"));
+        link(&key, seeded.private("seed.new"));
+        link(&node, root.join("local"));
+
+        seeded.decline().expect("remembers");
+        assert_eq!(fs::read_to_string(&key).expect("reads"), "secret words");
+        assert!(!seeded.marker().1.contains("words"));
+        assert!(seeded.state().is_err());
+        assert!(make_like(&root.join("local"), &root).is_err());
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bollard::Docker as Client;
@@ -27,7 +28,7 @@ use bollard::query_parameters::CreateContainerOptions;
 
 use super::shim::Order;
 use super::{create, remove, user, words};
-use crate::layout::make_like;
+use crate::layout::{make_like, open_directory};
 
 /// How the folder's name begins that Docker fills. It ends with the start's own, for a Docker that was
 /// given up may still write into that of another start.
@@ -133,12 +134,14 @@ fn finish(filling: &Path, folder: &Path) -> io::Result<()> {
 fn move_in(folder: &Path) -> io::Result<()> {
     let filled = folder.join(FILLED);
     make_like(folder, &filled)?;
-    let entries = fs::read_dir(&filled)?.collect::<io::Result<Vec<_>>>()?;
+    // Another container of the group may be running, and could replace the directory with a link.
+    let source = open_directory(&filled)?;
+    let entries = rustix::fs::Dir::read_from(&source)?.collect::<Result<Vec<_>, _>>()?;
     for entry in entries {
-        // Another container of the group may have written a file of that name meanwhile.
-        let target = folder.join(entry.file_name());
+        // That container may also have written a file of this name. `.` and `..` exist too.
+        let target = folder.join(OsStr::from_bytes(entry.file_name().to_bytes()));
         if fs::symlink_metadata(&target).is_err() {
-            fs::rename(entry.path(), target)?;
+            rustix::fs::renameat(&source, entry.file_name(), rustix::fs::CWD, target)?;
         }
     }
     fs::remove_dir_all(filled)

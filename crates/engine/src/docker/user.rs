@@ -19,7 +19,8 @@ pub(super) async fn give(
     user: &str,
     directory: &Path,
 ) -> io::Result<()> {
-    let found = std::fs::metadata(directory)?;
+    let directory = crate::layout::open_directory(directory)?;
+    let found = directory.metadata()?;
     if is_root(user) || found.uid() != 0 || found.mode() & 0o002 != 0 {
         return Ok(());
     }
@@ -27,7 +28,7 @@ pub(super) async fn give(
         (table(client, id, "/etc/passwd").await, table(client, id, "/etc/group").await);
     // Docker refuses to start a container with an unknown user, and says so.
     let Some((uid, gid)) = resolve(user, &users, &groups) else { return Ok(()) };
-    std::os::unix::fs::chown(directory, Some(uid), gid)
+    std::os::unix::fs::fchown(directory, Some(uid), gid)
 }
 
 pub(super) fn is_root(user: &str) -> bool {

@@ -118,7 +118,7 @@ impl Seeded {
     /// Release 0.4 stored only their fingerprint, and its bundle may still be there.
     fn applied(&self, previous: Option<&Path>) -> io::Result<Option<Files>> {
         let is_applied = |files: &Files| files.fingerprint == self.marker().1;
-        let stored = fs::read(self.private("files")).ok().and_then(|bytes| Files::decode(&bytes));
+        let stored = self.read_private("files").and_then(|bytes| Files::decode(&bytes));
         match (stored.filter(is_applied), previous) {
             (None, Some(archive)) => {
                 let files =
