@@ -9,6 +9,7 @@
 //! | `diagnosis`, `telemetry` | assemble the status and the metrics from all features |
 //! | `maintenance` | looks after disks, clocks, retention and removed nodes |
 //! | `features`, `platform` | the contexts of all features; what a simulation replaces |
+//! | `state` | holds the API's tokens, the audit log and the usage history |
 //!
 //! A module may import only from the lines below its own. Modules on one line are independent.
 //!
@@ -18,7 +19,7 @@
 //! api
 //! diagnosis maintenance resumption telemetry
 //! features
-//! platform released
+//! platform released state
 //! ```
 
 use std::io::Write as _;
@@ -62,6 +63,7 @@ mod platform;
 mod plugin;
 mod released;
 mod resumption;
+mod state;
 mod telemetry;
 mod wiring;
 
@@ -74,7 +76,7 @@ use crate::api::{ApiError, ErrorCode};
 use crate::guard::{Guard, GuardStatus};
 pub use crate::released::config;
 use api::AgentOperations;
-use api::listener::Listener;
+use api::access::listener::Listener;
 use api::tokens::TokenContext;
 pub(crate) use in_process::InProcess;
 use maintenance::pool::PoolFailed;
@@ -180,6 +182,7 @@ fn operations(
     state_dir: &StateDir,
     plane: &ControlPlane,
     own_address: SocketAddr,
+    options: &UpOptions,
 ) -> AgentOperations {
     let authority = state_dir.identity.authority();
     let redemptions = plane.standing.redemptions.clone();
@@ -187,6 +190,7 @@ fn operations(
         cx: Arc::clone(cx),
         authority: (authority.fingerprint(), authority.is_outside()),
         tokens: TokenContext { own_address, redemptions, blocked: plane.standing.blocked.clone() },
+        ports: options.metrics.iter().map(SocketAddr::port).chain([options.https_port]).collect(),
     }
 }
 
@@ -268,7 +272,7 @@ impl Agent {
         let Storage { shown, pool, site, missing, .. } = storage;
         let site = site.map(|site| maintenance::pool_loss::Watcher::new(&cx, site, missing));
         let (control, founded, address) = (Some(control), state_dir.founded, advertised.control);
-        let operations = operations(&cx, &state_dir, &plane, address);
+        let operations = operations(&cx, &state_dir, &plane, address, options);
         let agent =
             Self { cx, guard, address, supervisor, control, founded, storage: shown, pool, site };
         let interfaces = platform.interfaces.clone();

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker_access::audit::describe;
+use flocker_access::visible::Owners;
 use flocker_agent::admission;
 use flocker_agent::catalog::browse;
 use flocker_agent::context::lookup::{self, find_service, remote_master};
@@ -28,18 +30,22 @@ use flocker_releases::{revisions, services};
 use flocker_snapshots::export;
 use tokio::sync::mpsc;
 
+pub(crate) mod access;
 pub(crate) mod exec;
-pub(crate) mod listener;
 mod network;
 mod nodes;
 pub(crate) mod tokens;
 pub(crate) mod volumes;
 
+use self::access::{audit, streams};
 use crate::agent::diagnosis::{conflicts, mesh_status};
 use crate::agent::features::Features;
+use crate::api::access::{AccessRequest, AccessStatus, AuditLog};
+use crate::api::call::{Call, Record};
 use crate::api::dns::{DnsRequest, DnsStatus};
 use crate::api::https::HttpsAccount;
 use crate::api::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use crate::api::usage::{UsageHistory, UsageSubject};
 use crate::api::{
     AddressList, AddressRequest, ApiError, AttachRequest, BundleReply, BundleRequest, ClusterNames,
     ClusterStatus, DeployReply, DownRequest, Duplex, EventList, EventQuery, ExportRequest,
@@ -60,12 +66,32 @@ pub(crate) struct AgentOperations {
     /// SHA-256 of the authority's certificate, which a token pins, and whether that is outside.
     pub(crate) authority: ([u8; 32], bool),
     pub(crate) tokens: tokens::TokenContext,
+    /// The ports of this node's own options, which the other nodes are likely to have too.
+    pub(crate) ports: Vec<u16>,
 }
 
 #[async_trait]
 impl Operations for AgentOperations {
     fn describe(&self, error: ApiError) -> ApiError {
         ApiError { message: self.cx.with_names(&error.message), ..error }
+    }
+
+    fn record(&self, call: Call<'_>) -> Option<Box<dyn Record>> {
+        let owners = || Owners::of(&self.cx.map_view());
+        let described = describe::call(call.route, call.path, call.body, owners)?;
+        Some(Box::new(audit::begin(&self.cx, described)))
+    }
+
+    async fn usage(&self, subject: UsageSubject) -> Result<UsageHistory, ApiError> {
+        crate::agent::telemetry::usage::read(&self.cx, subject).await
+    }
+
+    async fn audit(&self) -> Result<AuditLog, ApiError> {
+        Ok(audit::read(&self.cx).await)
+    }
+
+    async fn access(&self, request: AccessRequest) -> Result<AccessStatus, ApiError> {
+        Box::pin(access::tokens::handle(self, request)).await
     }
 
     async fn status(&self) -> Result<Status, ApiError> {
@@ -101,7 +127,7 @@ impl Operations for AgentOperations {
         request: ProjectRequest,
         directory: Option<String>,
     ) -> Result<crate::api::ReleaseReply, ApiError> {
-        let origin = projects::Origin { directory: directory.as_deref(), ..Default::default() };
+        let origin = projects::Origin::of(directory.as_deref());
         Box::pin(projects::deploy(&self.cx, request, origin)).await
     }
 
@@ -162,11 +188,11 @@ impl Operations for AgentOperations {
     }
 
     async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {
-        Box::pin(exec::run(&self.cx, request, stream)).await;
+        Box::pin(streams::attach(&self.cx, None, request, stream)).await;
     }
 
     async fn session(&self, stream: Box<dyn Duplex>) {
-        exec::session::serve(&self.cx, stream).await;
+        Box::pin(streams::session(&self.cx, None, stream)).await;
     }
 
     async fn promote(&self, request: PromoteRequest) -> Result<Promoted, ApiError> {
@@ -319,7 +345,7 @@ impl Operations for AgentOperations {
     }
 
     async fn transfer(&self, stream: Box<dyn Duplex>, stop: tokio_util::sync::CancellationToken) {
-        Box::pin(flocker_transfers::serve(&self.cx, stream, stop)).await;
+        Box::pin(streams::transfer(&self.cx, None, stream, stop)).await;
     }
 
     async fn volume(

@@ -69,6 +69,7 @@ async fn examine(cx: &Arc<Context>, per_peer: Duration) -> (Status, Diagnosis) {
     found.extend(flocker_routes::dns::findings(cx));
     found.extend(flocker_notifications::failures(&view));
     found.extend(flocker_floating::diagnosis::findings(cx));
+    found.extend(super::state::tokens::findings(cx, &view));
     examination.conclude(cx)
 }
 
@@ -83,6 +84,7 @@ pub(crate) fn unreadable(view: &MapView) -> Vec<Unreadable> {
         flocker_floating::annotations::unreadable,
         flocker_routes::annotations::unreadable,
         flocker_backup::annotations::unreadable,
+        flocker_access::annotations::unreadable,
     ];
     labels.chain(annotations.iter().flat_map(|unreadable| unreadable(view))).collect()
 }

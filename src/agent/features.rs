@@ -1,7 +1,7 @@
 //! The contexts of all features, for the code that dispatches to them.
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use flocker_agent::context::Context;
 use flocker_agent::node::program::Programs;
@@ -15,14 +15,18 @@ use flocker_snapshots::context::SnapshotContext;
 use flocker_transfers::context::TransferContext;
 
 use super::platform::Platform;
+use super::state::AccessState;
+use super::state::usage::History;
 
 /// It dereferences to the contexts that build on one another: those of backups, transfers, releases and
 /// snapshots, and the shared [`Context`].
 pub(crate) struct Features {
     backups: Arc<BackupContext>,
+    pub(crate) access: AccessState,
     pub(crate) floating: Arc<FloatingContext>,
     pub(crate) moves: Arc<MoveContext>,
     pub(crate) routing: Arc<RouteContext>,
+    pub(crate) usage: Mutex<History>,
 }
 
 impl Features {
@@ -38,9 +42,10 @@ impl Features {
         let routing = RouteContext::new(Arc::clone(&cx), ingress, programs());
         let state =
             Arc::new(BackupState::new(&cx.node.state_directory, platform.backup_store.clone())?);
+        let access = AccessState::open(&cx.node.state_directory, cx.me, cx.clock.wall());
         let releases = ReleaseContext::new(SnapshotContext::new(cx));
         let backups = BackupContext::new(TransferContext::new(releases, state.clone()), state);
-        Ok(Arc::new(Self { backups, floating, moves, routing }))
+        Ok(Arc::new(Self { backups, access, floating, moves, routing, usage: Mutex::default() }))
     }
 
     /// The context that all features share.

@@ -1,4 +1,4 @@
-//! Starts the metrics endpoint, and logs membership and map changes at debug level for external
+//! Starts the metrics endpoint and the usage history, and logs membership and map changes at debug level for external
 //! measurements. It changes nothing.
 
 use std::collections::BTreeSet;
@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 mod expiry_metrics;
 mod metrics;
 mod status_metrics;
+pub(crate) mod usage;
 
 use status_metrics::StatusSource;
 
@@ -31,6 +32,8 @@ pub(crate) fn spawn(
     address: Option<SocketAddr>,
     status: StatusSource,
 ) {
+    let sampled = Arc::clone(cx);
+    supervisor.spawn("usage history", move |stop| usage::run(Arc::clone(&sampled), stop));
     if let Some(address) = address {
         let p = Arc::clone(cx);
         supervisor

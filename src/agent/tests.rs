@@ -1,6 +1,7 @@
 //! The tests that start whole agents, by the feature or the layer that they concern. Tests that need no agent are
 //! beside their code, where they run sooner.
 
+mod access;
 mod annotations;
 mod command_line;
 mod context;
@@ -16,4 +17,5 @@ mod routes;
 mod sequences;
 mod service;
 mod transfers;
+mod usage;
 mod volume;

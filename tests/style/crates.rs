@@ -15,6 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["moves/driver", "routes/driver"],
     &["floating", "notifications"],
     &["agent"],
+    &["access"],
     &["releases/core"],
     &["cli", "records"],
     &["protocol"],
@@ -43,12 +44,13 @@ const RUNTIME: &str = "tokio";
 /// These do not reach the runtime, even through other crates.
 const WITHOUT_RUNTIME: [&str; 4] = ["documents", "moves/core", "plan", "routes/core"];
 /// These are pure too, but read the map, whose crate has a runtime.
-const MAP_READERS: [&str; 2] = ["records", "releases/core"];
+const MAP_READERS: [&str; 3] = ["access", "records", "releases/core"];
 
 /// The command line's side of the API.
 const CLIENT_SIDE: [&str; 2] = ["cli", "protocol"];
 /// The agent's side, besides `agent` and the features in the layers above it.
-const BELOW_AGENT: [&str; 5] = ["moves/core", "plan", "records", "releases/core", "routes/core"];
+const BELOW_AGENT: [&str; 6] =
+    ["access", "moves/core", "plan", "records", "releases/core", "routes/core"];
 
 const MAX_SHARE_PERCENT: usize = 25;
 

@@ -31,8 +31,17 @@ pub async fn hear<T: DeserializeOwned>(
     match frame::read_frame(from, MOST_BYTES).await {
         Ok(bytes) => frame::decode(&bytes).map(Some).map_err(io::Error::other),
         Err(frame::FrameError::Truncated) => Ok(None),
+        // How a TCP connection ends when its peer is gone.
+        Err(frame::FrameError::Io(error)) if is_disconnection(&error) => Ok(None),
         Err(error) => Err(io::Error::other(error)),
     }
+}
+
+fn is_disconnection(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionReset, HostUnreachable, TimedOut, UnexpectedEof};
+    error.raw_os_error().is_some()
+        && matches!(error.kind(), ConnectionReset | HostUnreachable | TimedOut)
+        || error.kind() == UnexpectedEof
 }
 
 /// Writes a word.

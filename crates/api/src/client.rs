@@ -2,23 +2,15 @@
 //!
 //! It trusts the agent as the agent trusts it, but bounds what it reads all the same.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use flocker_base::Name;
-use http::{Method, Request, StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use http::{HeaderValue, Method};
 use tokio::net::UnixStream;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
 
+use super::StatusReport;
 use super::conflicts::{MapReply, MapRequest};
 use super::error::{ApiError, ErrorCode};
 use super::events::{EventList, EventQuery};
@@ -29,24 +21,28 @@ use super::requests::{
     Version, VolumeList,
 };
 use super::status::{ClusterStatus, Status};
-use super::{Envelope, Schema, StatusReport};
 use flocker_manifest::Deployment;
 
+mod access;
 mod addresses;
 mod dns;
+mod exchange;
 mod maintenance;
 mod members;
 mod notifications;
 mod projects;
 mod services;
+mod tls;
+mod usage;
 mod volumes;
+
+use exchange::Reply;
+pub use tls::TlsEndpoint;
 
 /// Largest document read.
 const MAX_DOCUMENT: usize = 64 * 1024 * 1024;
 /// Longest line of progress read.
 const MAX_LINE: usize = 64 * 1024;
-/// Time for the agent to accept a connection.
-const CONNECT: Duration = Duration::from_secs(3);
 
 /// Opens connections to an agent that is not on a local socket.
 #[async_trait::async_trait]
@@ -60,10 +56,19 @@ pub trait Dialer: std::fmt::Debug + Send + Sync {
 pub struct Client {
     socket: PathBuf,
     deadline: Duration,
-    dialer: Option<Arc<dyn Dialer>>,
+    transport: Transport,
+    /// The value of the header `Authorization`. It is marked as sensitive, so `Debug` hides it.
+    authorization: Option<HeaderValue>,
     /// The directory that deployments of projects report.
     directory: Option<String>,
     caller: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+enum Transport {
+    Socket,
+    Dialer(Arc<dyn Dialer>),
+    Tls(TlsEndpoint),
 }
 
 /// Whether a call that got no answer may be going on all the same.
@@ -77,19 +82,40 @@ impl Client {
     /// A client of the agent that listens on this socket. Each call ends within the deadline.
     #[must_use]
     pub const fn new(socket: PathBuf, deadline: Duration) -> Self {
-        Self { socket, deadline, dialer: None, directory: None, caller: None }
+        Self {
+            socket,
+            deadline,
+            transport: Transport::Socket,
+            authorization: None,
+            directory: None,
+            caller: None,
+        }
     }
 
     /// Says who sends the requests, for the history and the status.
     #[must_use]
     pub fn on_behalf_of(self, caller: &str) -> Self {
-        Self { caller: Some(crate::caller::printable(caller)), ..self }
+        Self { caller: Some(crate::call::printable(caller)), ..self }
     }
 
     /// Takes its connections from a dialer. The socket's path then only names the agent in errors.
     #[must_use]
     pub fn through(self, dialer: Arc<dyn Dialer>) -> Self {
-        Self { dialer: Some(dialer), ..self }
+        Self { transport: Transport::Dialer(dialer), ..self }
+    }
+
+    /// Connects over HTTPS. The socket's path then only names the agent in errors.
+    #[must_use]
+    pub fn over_tls(self, endpoint: TlsEndpoint) -> Self {
+        Self { transport: Transport::Tls(endpoint), ..self }
+    }
+
+    /// Sends an API token with each request.
+    #[must_use]
+    pub fn with_token(self, token: &str) -> Self {
+        let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok();
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+        Self { authorization, ..self }
     }
 
     /// The socket.
@@ -269,205 +295,4 @@ impl Client {
         })
         .await
     }
-
-    /// Reads an answer line by line until `end` finds its end in one.
-    async fn follow<B: Serialize, E: DeserializeOwned, T>(
-        &self,
-        path: &str,
-        request: &B,
-        longest: usize,
-        mut end: impl FnMut(E) -> Option<Result<T, ApiError>>,
-    ) -> Result<T, ApiError> {
-        let until = Instant::now() + self.deadline;
-        let late = |_elapsed| self.late(Effect::Changes);
-        let sending = self.send(Method::POST, path, Some(request));
-        let mut reply = timeout_at(until, sending).await.map_err(late)??;
-        if reply.response.status() != StatusCode::OK {
-            return Err(timeout_at(until, self.refusal(reply)).await.map_err(late)?);
-        }
-        let (mut unread, mut looked_at) = (BytesMut::new(), 0);
-        loop {
-            while let Some(more) = unread[looked_at..].iter().position(|byte| *byte == b'\n') {
-                let line = unread.split_to(looked_at + more + 1);
-                looked_at = 0;
-                let event: Envelope<E> =
-                    serde_json::from_slice(&line).map_err(|error| self.garbled(&error))?;
-                if let Some(ended) = end(event.body) {
-                    return ended;
-                }
-            }
-            looked_at = unread.len();
-            if unread.len() > longest {
-                return Err(self.garbled(&"a line of the response is too long"));
-            }
-            let frame = timeout_at(until, reply.response.body_mut().frame()).await.map_err(late)?;
-            match frame {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        unread.extend_from_slice(&data);
-                    }
-                }
-                Some(Err(_)) | None => return Err(self.cut_off()),
-            }
-        }
-    }
-
-    async fn call<B: Serialize, T: DeserializeOwned + Schema>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&B>,
-        effect: Effect,
-    ) -> Result<T, ApiError> {
-        let work = async {
-            let reply = self.send(method, path, body).await?;
-            self.document(reply).await
-        };
-        timeout(self.deadline, work).await.map_err(|_elapsed| self.late(effect))?
-    }
-
-    async fn send<B: Serialize>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&B>,
-    ) -> Result<Reply, ApiError> {
-        self.exchange(method, path, body, None).await
-    }
-
-    /// Sends a request; the connection may be to become another protocol.
-    async fn exchange<B: Serialize>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&B>,
-        protocol: Option<&str>,
-    ) -> Result<Reply, ApiError> {
-        let stream = match &self.dialer {
-            Some(dialer) => dialer.dial().await?,
-            None => timeout(CONNECT, UnixStream::connect(&self.socket))
-                .await
-                .map_err(|_elapsed| self.unreachable(&io::ErrorKind::TimedOut.into()))?
-                .map_err(|error| self.unreachable(&error))?,
-        };
-        let body = match body {
-            Some(body) => serde_json::to_vec(body).map_err(|error| {
-                ApiError::internal(format!("cannot encode the request as JSON: {error}"))
-            })?,
-            None => Vec::new(),
-        };
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, "flocker")
-            .header(header::CONTENT_TYPE, "application/json");
-        if let Some(caller) = &self.caller {
-            request = request.header(crate::caller::HEADER, caller);
-        }
-        if let Some(protocol) = protocol {
-            request =
-                request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
-        }
-        let request = request
-            .body(Full::new(Bytes::from(body)))
-            .map_err(|error| ApiError::internal(format!("the request is malformed: {error}")))?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.garbled(&error))?;
-        let mut driver = JoinSet::new();
-        driver.spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "the connection to the agent failed");
-            }
-        });
-        let response = sender.send_request(request).await.map_err(|_broken| self.cut_off())?;
-        Ok(Reply { response, _driver: driver })
-    }
-
-    async fn document<T: DeserializeOwned + Schema>(&self, reply: Reply) -> Result<T, ApiError> {
-        if !reply.response.status().is_success() {
-            return Err(self.refusal(reply).await);
-        }
-        let envelope: Envelope<T> = self.parse(reply).await?;
-        if envelope.schema == T::SCHEMA {
-            Ok(envelope.body)
-        } else {
-            Err(self.garbled(&format!("{} instead of {}", envelope.schema, T::SCHEMA)))
-        }
-    }
-
-    /// What the agent says of a request that it refused.
-    async fn refusal(&self, reply: Reply) -> ApiError {
-        self.parse(reply).await.map_or_else(|error| error, |said: Envelope<ApiError>| said.body)
-    }
-
-    async fn parse<T: DeserializeOwned>(&self, reply: Reply) -> Result<T, ApiError> {
-        let body = Limited::new(reply.response.into_body(), MAX_DOCUMENT)
-            .collect()
-            .await
-            .map_err(|error| self.garbled(&error))?
-            .to_bytes();
-        serde_json::from_slice(&body).map_err(|error| self.garbled(&error))
-    }
-
-    fn unreachable(&self, error: &io::Error) -> ApiError {
-        let socket = self.socket.display();
-        match error.kind() {
-            io::ErrorKind::PermissionDenied => ApiError::new(
-                ErrorCode::NotPermitted,
-                format!("cannot use the agent's socket {socket}: permission denied"),
-            )
-            .hint("run this as root or as a member of the socket's group"),
-            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ApiError::new(
-                ErrorCode::NoAgent,
-                format!("no agent is running: nothing is listening on {socket}"),
-            )
-            .hint(
-                "start one with 'flocker up', or specify its socket with --socket or \
-                 FLOCKER_SOCKET",
-            ),
-            _ => ApiError::new(
-                ErrorCode::NoAgent,
-                format!("cannot reach the agent on {socket}: {error}"),
-            )
-            .hint("check the agent's log"),
-        }
-    }
-
-    fn late(&self, effect: Effect) -> ApiError {
-        let span = humantime::format_duration(self.deadline);
-        let socket = self.socket.display();
-        match effect {
-            Effect::Reads => ApiError::new(
-                ErrorCode::NoAgent,
-                format!("the agent on {socket} did not respond within {span}"),
-            )
-            .hint("check the agent's log, or increase --timeout"),
-            Effect::Changes => ApiError::new(
-                ErrorCode::TimedOut,
-                format!("timed out after {span}; the operation continues in the agent"),
-            )
-            .hint("follow its progress with 'flocker status', or increase --timeout"),
-        }
-    }
-
-    fn cut_off(&self) -> ApiError {
-        ApiError::new(
-            ErrorCode::NoAgent,
-            format!("the agent on {} disconnected during the request", self.socket.display()),
-        )
-        .hint("run 'flocker status' to check whether it restarted and what was completed")
-    }
-
-    fn garbled(&self, why: &dyn std::fmt::Display) -> ApiError {
-        ApiError::internal(format!("invalid response on {}: {why}", self.socket.display())).hint(
-            "check that this is an agent's socket, and compare versions with 'flocker version'",
-        )
-    }
-}
-
-/// An answer, with the connection that its body comes over.
-struct Reply {
-    response: http::Response<Incoming>,
-    _driver: JoinSet<()>,
 }

@@ -9,7 +9,7 @@
 //! [`Operations`]. Nothing here may decide about a volume, a service or a lease.
 
 pub mod attach;
-mod caller;
+pub mod call;
 pub mod client;
 pub mod nodes;
 pub mod server;
@@ -17,7 +17,7 @@ pub mod socket;
 pub mod tokens;
 
 pub use attach::Duplex;
-pub use caller::caller;
+pub use call::caller;
 pub use flocker_documents::conflicts as care;
 pub use flocker_documents::{
     AddressList, AddressRequest, AddressSettings, AddressStatus, ApiError, AttachRequest, AttachTo,
@@ -49,8 +49,9 @@ pub use flocker_documents::{
     VolumeStatus,
 };
 pub use flocker_documents::{
-    bundles, conflicts, dns, error, events, export, https, maintenance, placement, projects,
-    promote, recovery, releases, requests, revisions, routes, secrets, services, status, volumes,
+    access, bundles, conflicts, dns, error, events, export, https, maintenance, placement,
+    projects, promote, recovery, releases, requests, revisions, routes, secrets, services, status,
+    usage, volumes,
 };
 pub use nodes::NodeOperations;
 pub use tokens::TokenOperations;
@@ -75,6 +76,30 @@ pub trait Operations: TokenOperations + NodeOperations {
     /// The error of an operation as the client receives it. The agent replaces ids with names.
     fn describe(&self, error: ApiError) -> ApiError {
         error
+    }
+
+    /// Begins the audit log's entry for a call that may change something. `None` if it is not recorded. A call
+    /// that becomes a stream is passed here only if it is refused.
+    fn record(&self, _call: call::Call<'_>) -> Option<Box<dyn call::Record>> {
+        None
+    }
+
+    /// The resource usage of the last day.
+    async fn usage(&self, _subject: usage::UsageSubject) -> Result<usage::UsageHistory, ApiError> {
+        Err(ApiError::internal("this agent keeps no usage history"))
+    }
+
+    /// The cluster's audit log.
+    async fn audit(&self) -> Result<access::AuditLog, ApiError> {
+        Err(ApiError::internal("this agent has no audit log"))
+    }
+
+    /// Shows or changes the HTTPS listener and its tokens.
+    async fn access(
+        &self,
+        _request: access::AccessRequest,
+    ) -> Result<access::AccessStatus, ApiError> {
+        Err(ApiError::internal("this agent does not support API tokens"))
     }
 
     /// The cluster as this node sees it. Live peers are asked for what only they know; one that does

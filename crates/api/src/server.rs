@@ -3,19 +3,22 @@
 //! It must never cut short what changes something: such calls run to their end on the server's
 //! own task set, whether or not their caller still listens.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
+use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
+use axum::{Extension, Router};
 use flocker_base::Name;
 use http_body_util::BodyExt as _;
-use hyper::body::Body as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
@@ -33,10 +36,12 @@ use super::export::{ExportEvent, ExportRequest};
 use super::promote::PromoteRequest;
 use super::requests::{DeployRequest, MoveEvent, MoveRequest};
 use super::socket::ApiSocket;
-use super::{Duplex, Envelope, Operations, Schema, caller};
+use super::{Duplex, Envelope, Operations, Schema, call};
 
 mod access;
 mod addresses;
+mod admission;
+mod anonymous;
 mod members;
 mod notifications;
 mod progress;
@@ -44,11 +49,12 @@ mod projects;
 mod services;
 mod tls;
 mod transfers;
+mod usage;
 mod volumes;
 
 pub use access::Role;
 use progress::{Told, line};
-pub use tls::{Credentials, serve_tls};
+pub use tls::{Bearer, Credentials, serve_tls, serve_with_tokens};
 
 /// The API's OpenAPI description. A test generates it from the types, and fails if it differs.
 pub const OPENAPI: &str = include_str!("../openapi.json");
@@ -118,7 +124,16 @@ pub async fn serve(
             accepted = socket.accept(), if !full => match accepted {
                 Ok(stream) => {
                     let head = state.config.head_deadline;
-                    connections.spawn(connection(Box::new(stream), router.clone(), head));
+                    let user = stream.peer_cred().map(|peer| format!("uid {}", peer.uid()));
+                    let origin = user.unwrap_or_else(|_unknown| "socket".to_owned());
+                    let router = router.clone();
+                    let respond = move |request: Request| {
+                        let name = request.headers().get(call::HEADER);
+                        let name = name.and_then(|name| name.to_str().ok()).map(call::printable);
+                        let name = name.filter(|name| !name.is_empty());
+                        call::serve(name, origin.clone(), dispatch(router.clone(), request))
+                    };
+                    connections.spawn(connection(Box::new(stream), respond, head));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection on the API socket");
@@ -132,12 +147,25 @@ pub async fn serve(
     connections.shutdown().await;
 }
 
-async fn connection(stream: Box<dyn Duplex>, router: Router, head_deadline: Duration) {
+async fn dispatch(router: Router, request: Request) -> Response {
+    let Ok(response) = TowerToHyperService::new(router).call(request).await;
+    response
+}
+
+async fn connection<F: Future<Output = Response> + Send + 'static>(
+    stream: Box<dyn Duplex>,
+    respond: impl Fn(Request) -> F + Send + 'static,
+    head_deadline: Duration,
+) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let response = respond(request.map(Body::new));
+        async move { Ok::<_, Infallible>(response.await) }
+    });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(head_deadline)
         .max_buf_size(64 * 1024)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
+        .serve_connection(TokioIo::new(stream), service)
         .with_upgrades()
         .await;
     if let Err(error) = served {
@@ -145,8 +173,11 @@ async fn connection(stream: Box<dyn Duplex>, router: Router, head_deadline: Dura
     }
 }
 
+#[derive(Clone)]
 struct Server {
     operations: Arc<dyn Operations>,
+    /// `None` on the unix socket.
+    permission: Option<access::Permission>,
     running: TaskTracker,
     slots: Arc<Semaphore>,
     attached: Arc<Semaphore>,
@@ -175,14 +206,16 @@ fn router(server: Arc<Server>) -> Router {
         .route("/v1/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], OPENAPI)))
         .route("/v1/addresses", post(addresses::address))
         .route("/v1/notifications", post(notifications::notify))
+        .merge(admission::routes())
         .merge(members::routes())
         .merge(projects::routes())
         .merge(services::routes())
         .merge(transfers::routes())
+        .merge(usage::routes())
         .merge(volumes::routes())
         .fallback(no_such_call)
         .method_not_allowed_fallback(no_such_call)
-        .layer(axum::middleware::from_fn(caller::from_header))
+        .layer(axum::middleware::from_fn_with_state(Arc::clone(&server), admission::admit))
         .with_state(server)
 }
 
@@ -315,6 +348,7 @@ impl Server {
         let attached = Arc::new(Semaphore::new(config.max_attached));
         Arc::new(Self {
             operations,
+            permission: None,
             running: TaskTracker::new(),
             slots,
             attached,
@@ -397,7 +431,7 @@ impl Server {
         work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
     ) -> Result<T, ApiError> {
         let slot = self.slot()?;
-        let work = caller::inherit(work);
+        let work = call::inherit(call::recorded(work));
         let task = self.running.spawn(async move {
             let _slot = slot;
             work.await
@@ -427,12 +461,15 @@ impl Schema for Envelopeless {
 }
 
 fn answer<T: Serialize + Schema>(result: Result<T, ApiError>) -> Response {
-    let (status, body) = match result {
-        Ok(document) => (StatusCode::OK, encode(&Envelope::new(document))),
-        Err(error) => (error.code.http_status(), encode(&Envelope::new(error))),
-    };
-    let kind = HeaderValue::from_static("application/json");
-    (status, [(header::CONTENT_TYPE, kind)], body).into_response()
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+    match result {
+        Ok(document) => (StatusCode::OK, headers, encode(&Envelope::new(document))).into_response(),
+        Err(error) => {
+            let body = encode(&Envelope::new(error.clone()));
+            // The audit log reads the extension.
+            (error.code.http_status(), headers, Extension(error), body).into_response()
+        }
+    }
 }
 
 /// Our documents have string keys only and so always have a JSON form; should one not, the reader

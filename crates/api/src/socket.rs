@@ -65,6 +65,16 @@ impl ApiSocket {
     }
 }
 
+/// Sends small messages at once, and notices within about 25 s that the other machine is gone.
+pub(crate) fn tune(stream: &tokio::net::TcpStream) {
+    let keepalive = socket2::TcpKeepalive::new()
+        .with_time(Duration::from_secs(10))
+        .with_interval(Duration::from_secs(5))
+        .with_retries(3);
+    drop(stream.set_nodelay(true));
+    drop(socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive));
+}
+
 impl Drop for ApiSocket {
     fn drop(&mut self) {
         let ours = fs::symlink_metadata(&self.path)

@@ -13,6 +13,7 @@ use flocker_plan::deploy::placing::Placer;
 use flocker_plan::deploy::project::unit;
 use flocker_plan::deploy::{Existing, linking};
 use flocker_plan::model::Decode as _;
+use flocker_protocol::api_token::TokenId;
 use flocker_protocol::backup::{Action, Backup, Policy, Restored, RestoredItem};
 use flocker_records::groups;
 use flocker_releases_core::restore_points::late_members;
@@ -436,7 +437,9 @@ impl Input<'_> {
 
     fn secrets(&self, plan: &mut Plan) -> Result<(), ApiError> {
         let of_others = self.current.secrets_of(|service| self.is_outsider(service));
-        for (name, value) in &self.selected.saved.secrets {
+        // Release 0.4 backs up the tokens that it does not know. One may have been revoked since.
+        let saved = self.selected.saved.secrets.iter();
+        for (name, value) in saved.filter(|(name, _)| TokenId::of_secret(name.as_str()).is_none()) {
             let action = match action(self.current.secrets.get(name), value) {
                 Action::Replace if self.selected.shared_secrets.contains(name) => Action::Keep,
                 Action::Replace if of_others.contains(name) => {

@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use flocker_base::Name;
 use flocker_protocol::style::ColourChoice;
 
+pub(crate) mod access;
 pub(crate) mod addresses;
 pub(crate) mod backups;
 pub(crate) mod dns;
@@ -33,7 +34,7 @@ pub(crate) use nodes::{Node, NodeLabel, NodeRm, Recover, Token, TokenCreate, Tok
 pub(crate) use services::{Deploy, Service};
 pub(crate) use up::{Http, LogFormat, Up};
 
-/// A masterless cluster of identical servers that runs services together with their volumes.
+/// Runs Docker Compose applications, with their volumes, on a cluster of identical servers.
 #[derive(Debug, Parser)]
 #[command(
     name = "flocker",
@@ -65,7 +66,7 @@ pub(crate) struct Global {
         value_name = "PATH"
     )]
     pub(super) socket: Option<PathBuf>,
-    /// Use the agent on another machine, through SSH: `ssh://[USER@]HOST[:PORT]`.
+    /// Use the agent on another machine, as `ssh://[USER@]HOST[:PORT]` or `https://HOST[:PORT]`.
     #[arg(short = 'H', long, global = true, value_name = "HOST")]
     pub(super) host: Option<String>,
     /// Use this context's cluster instead of the current one.
@@ -133,7 +134,7 @@ pub(crate) enum Command {
     /// Run this machine's agent: create, join or rejoin a cluster.
     #[command(long_about = help::UP, after_long_help = help::up())]
     Up(Box<Up>),
-    /// Show the cluster as seen from this node.
+    /// Show problems, and the state and URL of each service.
     #[command(long_about = help::STATUS, after_long_help = help::status())]
     Status(Status),
     /// Serve a live web page of the cluster on this machine.
@@ -142,7 +143,7 @@ pub(crate) enum Command {
     /// Create or update services, volumes and routes from a Compose file.
     #[command(long_about = help::DEPLOY, after_long_help = help::deploy())]
     Deploy(Deploy),
-    /// Run a Docker Compose command line on the cluster.
+    /// Take Docker Compose's command line, for existing scripts.
     #[command(name = "compose", after_long_help = help::compose())]
     DockerCompose,
     /// Roll a service or a whole project back to an earlier definition.
@@ -153,7 +154,7 @@ pub(crate) enum Command {
     History,
     #[command(flatten)]
     Compose(projects::Compose),
-    /// Manage services: list, inspect, stop, start, read logs and run commands.
+    /// Inspect, scale, replace or remove a single service.
     #[command(subcommand, arg_required_else_help = true)]
     Service(Service),
     /// Create, list, change, clone and remove volumes.
@@ -207,9 +208,15 @@ pub(crate) enum Command {
     /// Create, list and revoke join tokens.
     #[command(subcommand, arg_required_else_help = true)]
     Token(Token),
-    /// Create, list and revoke tokens for the API's TLS listener.
+    /// Let pipelines and colleagues reach the cluster over HTTPS.
     #[command(subcommand, arg_required_else_help = true)]
-    ApiToken(remote::ApiToken),
+    Api(access::Api),
+    /// Create, list and revoke tokens for the HTTPS API.
+    #[command(subcommand, arg_required_else_help = true)]
+    ApiToken(access::ApiToken),
+    /// Show who has changed what in the cluster.
+    #[command(long_about = help::access::AUDIT, after_long_help = help::access::audit())]
+    Audit(access::Audit),
     /// Add, list, label, drain and remove nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Node(Node),
@@ -267,7 +274,7 @@ impl Command {
             Self::Deploy(_) | Self::Rollback(_) | Self::History | Self::Compose(_) => true,
             Self::Service(_) | Self::Secret(_) | Self::Move(_) | Self::Snapshot(_) => true,
             Self::Volume(volume) => !matches!(volume, Volume::One(snapshots::Volume::Create(_))),
-            Self::Route(_) | Self::Https(https::Https::Enable(_)) => true,
+            Self::Audit(_) | Self::Route(_) | Self::Https(https::Https::Enable(_)) => true,
             Self::Maintenance(command) => !matches!(command, maintenance::Maintenance::Ls),
             Self::Backup(backup) => !matches!(
                 backup,
@@ -285,7 +292,7 @@ pub(crate) struct Status {
     /// Exit with 3 if a problem needs attention.
     #[arg(long)]
     pub(super) check: bool,
-    /// Show everything, even if it does not fit the terminal.
+    /// Also show nodes, volumes, replicas and routes.
     #[arg(short, long)]
     pub(super) all: bool,
     /// Show only problems, regions and counts.

@@ -16,7 +16,9 @@ use flocker_protocol::style::Style;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod addresses;
+pub(crate) mod api;
 pub(crate) mod api_tokens;
+pub(crate) mod audit;
 pub(crate) mod backups;
 pub(crate) mod config;
 pub(crate) mod conflicts;
@@ -59,9 +61,9 @@ use crate::defaults;
 use crate::names::Kind;
 use crate::output::{self, Ended};
 use crate::progress::{Bar, Printed};
+use crate::remote::Remote;
 use crate::remote::contexts::Contexts;
 use crate::remote::target::{self, Choice, Target};
-use crate::remote::{self, Remote};
 use scope::Use;
 
 /// Time for commands that only read.
@@ -70,6 +72,7 @@ pub(crate) const READING: Duration = Duration::from_secs(10);
 pub(crate) const CHANGING: Duration = Duration::from_secs(60);
 /// Time to find out what a move would take.
 const FORECASTING: Duration = Duration::from_secs(15);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Time for a move.
 const MOVING: Duration = Duration::from_secs(600);
 
@@ -154,7 +157,7 @@ impl Context {
             (None, Target::Local) => return Ok(()),
         };
         let remote = Box::pin(nodes.connect()).await?;
-        let used = remote.session.host();
+        let used = remote.host();
         if let Some(first) = nodes.hosts.first().filter(|first| *first != used)
             && !self.json()
             && !self.quiet()
@@ -167,6 +170,31 @@ impl Context {
 
     pub(super) fn remote(&self) -> Option<Arc<Remote>> {
         locked(&self.remote).clone()
+    }
+
+    /// Whether the agent is reached with a token, and so without its machine's Docker.
+    pub(super) fn uses_https(&self) -> bool {
+        self.remote().is_some_and(|remote| remote.ssh().is_err())
+    }
+
+    /// After `error` from the node `used`: connects again if that node is lost and there are others. Otherwise it
+    /// returns the error.
+    pub(super) async fn fail_over(
+        &self,
+        used: Option<Arc<Remote>>,
+        error: ApiError,
+    ) -> Result<(), ApiError> {
+        let Some(used) =
+            used.filter(|used| used.nodes.hosts.len() > 1 && error.code == ErrorCode::NoAgent)
+        else {
+            return Err(error);
+        };
+        tokio::time::sleep(RECONNECT_DELAY).await;
+        // Another part of this command may have done it meanwhile.
+        if self.remote().is_some_and(|now| Arc::ptr_eq(&now, &used)) {
+            self.connect().await?;
+        }
+        Ok(())
     }
 
     /// What a question begins with, so that it names its project, and the cluster of a remote command.
@@ -227,7 +255,7 @@ impl Context {
     /// A client with this deadline, whatever `--timeout` says.
     pub(super) fn client_with(&self, deadline: Duration) -> Client {
         match self.remote() {
-            Some(remote) => remote::client(&remote.session, deadline),
+            Some(remote) => remote.client(deadline),
             None => Client::new(self.socket(), deadline).on_behalf_of(&defaults::caller()),
         }
     }

@@ -84,7 +84,7 @@ pub(crate) fn help_of(arguments: &[OsString]) -> String {
 }
 
 fn meant(arguments: &[OsString]) -> clap::Command {
-    let mut root = Cli::command();
+    let mut root = crate::help::groups::apply(Cli::command());
     root.build();
     let mut command = &root;
     for argument in arguments.iter().skip(1).filter_map(|argument| argument.to_str()) {

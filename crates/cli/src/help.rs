@@ -4,11 +4,13 @@ use std::fmt::Write as _;
 
 use flocker_api::ErrorCode;
 
+pub(crate) mod access;
 pub(crate) mod addresses;
 pub(crate) mod backups;
 pub(crate) mod conflicts;
 pub(crate) mod deploy;
 pub(crate) mod dns;
+pub(crate) mod groups;
 pub(crate) mod maintenance;
 mod nodes;
 pub(crate) mod notify;
@@ -36,10 +38,8 @@ pub(super) use services::*;
 pub(crate) use transfers::{VOLUME_EXPORT, VOLUME_IMPORT, volume_export, volume_import};
 
 pub(crate) const ABOUT: &str = "\
-A masterless cluster of identical servers that runs services together with their volumes. Services \
-move on demand without failing a request, and fail over automatically when a node dies.
-
-Every node runs one agent ('flocker up') and accepts every command; there is no head node.
+Runs Docker Compose applications on a cluster of identical servers. Volumes are replicated, and \
+services move to another server when theirs fails. Every node accepts every command.
 
 In a Compose project's directory, or with -p, commands take the names in its file. Elsewhere, and \
 after a leading '/', a name is the cluster-wide one.";
@@ -55,14 +55,17 @@ A second agent on the same machine needs its own --state-dir, --socket, --contro
 --data-port and --http.";
 
 pub(crate) const STATUS: &str = "\
-Shows the cluster as seen from this node: problems and the commands that fix them, nodes by region, \
-volumes and their replicas, services, routes and running operations.
+Shows the problems and the commands that fix them, and then a line for each service: its state, its \
+node, its URL, how far its replicas are behind, and its last backup.
+
+With --all, or if the output is not a terminal, it shows nodes by region, volumes and their \
+replicas, services, routes and running operations.
 
 The agent queries the live nodes and waits at most 2 s, so the command works even if no other \
 node responds, and reports that. Unknown values are shown as '?', never as 0. Lag is measured \
 from the newest snapshot that a replica has acknowledged as durable.
 
-If the output does not fit the terminal, a summary of problems, regions and counts is shown.";
+If the services do not fit the terminal, a summary of problems, regions and counts is shown.";
 
 pub(crate) const EVENTS: &str = "\
 Shows the last 1,000 events, oldest first: deployments, failures, volumes that moved, and nodes that \
@@ -119,11 +122,9 @@ Examples:
     flocker demo
   Set up machines over SSH, and deploy the Compose file in this directory:
     flocker node add root@10.0.0.1              (repeat for each machine)
-    flocker deploy
-  Create a cluster and join a second machine:
-    flocker up                                  (first machine)
-    flocker token create                        (first machine, prints the next line)
-    flocker up --join flk1-...@10.0.0.1         (second machine)
+    flocker deploy --wait
+  Read about a command:
+    flocker help deploy
 
 Exit codes:
 {codes}
@@ -132,8 +133,8 @@ Files and variables:
   them in ~/.local/state/flocker and $XDG_RUNTIME_DIR. Access to the socket is equivalent to root
   on the whole cluster. FLOCKER_SOCKET, FLOCKER_STATE_DIR, FLOCKER_JOIN, FLOCKER_TOKEN,
   FLOCKER_SEEDS, FLOCKER_LOG, FLOCKER_ASCII, FLOCKER_HOST, FLOCKER_CONTEXT and FLOCKER_CONFIG set
-  the corresponding flags. NO_COLOR and CLICOLOR_FORCE are supported. Contexts are stored in
-  ~/.config/flocker."
+  the corresponding flags. FLOCKER_API_TOKEN is the token for an https:// host. NO_COLOR and
+  CLICOLOR_FORCE are supported. Contexts are stored in ~/.config/flocker."
     )
 }
 

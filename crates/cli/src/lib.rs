@@ -68,7 +68,7 @@ pub fn main(mut arguments: Vec<OsString>, agent: Option<&'static dyn LocalAgent>
         Ok(more) => arguments.extend(more),
         Err(error) => return failed(&error, wants_json(&arguments)),
     }
-    let parsed = Cli::command()
+    let parsed = help::groups::apply(Cli::command())
         .try_get_matches_from(&arguments)
         .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches.value_source("socket"))));
     let (cli, socket) = match parsed {
@@ -208,6 +208,8 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Maintenance(command) => commands::maintenance::run(context, command).await,
         Command::Dns(command) => commands::dns::run(context, command).await,
         Command::Secret(command) => secrets::secret(context, command).await,
+        Command::Api(command) => commands::api::run(context, &command).await,
+        Command::Audit(args) => commands::audit::run(context, &args).await,
         Command::ApiToken(command) => commands::api_tokens::run(context, command).await,
         Command::Token(args) => nodes::token(context, &args).await,
         Command::Node(args) => nodes::node(context, &args).await,

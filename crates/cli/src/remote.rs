@@ -1,11 +1,12 @@
-//! Reaches an agent on another machine through the system's `ssh`.
+//! Reaches an agent on another machine, through the system's `ssh` or over HTTPS.
 //!
 //! ```text
 //!   api::client ─▶ ssh ─▶ sshd ─▶ flocker dial-stdio ─▶ the agent's socket
+//!               └▶ the agent's HTTPS listener, with a token
 //! ```
 //!
-//! It adds no trust: the SSH account needs the same access to the socket as a local user. A node is
-//! chosen once, before the first request, so no request is ever sent twice.
+//! SSH adds no trust: the account needs the same access to the socket as a local user. A node is
+//! chosen before the first request, and no request that changes something is ever sent twice.
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ pub(crate) mod contexts;
 pub(crate) mod docker;
 pub(crate) mod files;
 mod host;
+pub(crate) mod https;
 pub(crate) mod ssh;
 pub(crate) mod target;
 
@@ -49,10 +51,25 @@ pub(crate) struct Nodes {
 /// An agent that has answered.
 #[derive(Debug)]
 pub(crate) struct Remote {
-    pub(super) session: Arc<Session>,
+    connection: Connection,
     /// The nodes that it was chosen from.
     pub(super) nodes: Nodes,
     pub(super) cluster: ClusterId,
+}
+
+#[derive(Debug)]
+enum Connection {
+    Ssh(Arc<Session>),
+    Https(Box<https::Session>),
+}
+
+impl Connection {
+    fn client(&self, deadline: Duration) -> Client {
+        match self {
+            Self::Ssh(session) => client(session, deadline),
+            Self::Https(session) => session.client(deadline),
+        }
+    }
 }
 
 #[async_trait::async_trait]
@@ -100,10 +117,37 @@ pub(crate) fn removed(host: &Host) -> ApiError {
         .hint("take it out of the context with 'flocker context rm CONTEXT HOST'")
 }
 
+pub(crate) fn needs_ssh(host: &Host) -> ApiError {
+    ApiError::new(
+        ErrorCode::Usage,
+        format!("this command needs SSH, and {host} is reached over HTTPS"),
+    )
+    .hint("use --host ssh://[USER@]HOST")
+}
+
 impl Remote {
+    pub(super) fn host(&self) -> &Host {
+        match &self.connection {
+            Connection::Ssh(session) => session.host(),
+            Connection::Https(session) => session.host(),
+        }
+    }
+
+    pub(super) fn client(&self, deadline: Duration) -> Client {
+        self.connection.client(deadline)
+    }
+
+    /// For what works on the machine itself.
+    pub(super) fn ssh(&self) -> Result<&Arc<Session>, ApiError> {
+        match &self.connection {
+            Connection::Ssh(session) => Ok(session),
+            Connection::Https(session) => Err(needs_ssh(session.host())),
+        }
+    }
+
     /// The cluster, as a question to the user names it.
     pub(super) fn describe(&self) -> String {
-        let (id, host) = (self.cluster.short(), self.session.host());
+        let (id, host) = (self.cluster.short(), self.host());
         match &self.nodes.context {
             Some(name) => format!("{name} ({id}, through {host})"),
             None => format!("{id} (through {host})"),
@@ -134,27 +178,42 @@ impl Nodes {
             }
         }
         let refused = errors.iter().find(|(_, error)| error.code == ErrorCode::NotPermitted);
+        // All nodes would say the same of a token.
+        let is_of_token = |(host, error): &&(&Host, ApiError)| {
+            host.https_port().is_some() && error.code != ErrorCode::NoAgent
+        };
+        if let Some((_, error)) = errors.iter().find(is_of_token) {
+            return Err(error.clone());
+        }
         if let Some((host, _)) = refused.filter(|_| io::stdin().is_terminal()) {
             return self.attempt(host, Prompts::Allowed).await;
         }
         let reasons: Vec<&str> = errors.iter().map(|(_, error)| error.message.as_str()).collect();
-        let name = self.context.as_deref().unwrap_or_default();
+        let Some(name) = &self.context else {
+            let text = format!("no host is responding: {}", reasons.join("; "));
+            return Err(ApiError::new(ErrorCode::NoAgent, text));
+        };
         let text = format!("no node of context {name} is responding: {}", reasons.join("; "));
         Err(ApiError::new(ErrorCode::NoAgent, text).hint("'flocker context ls' lists its nodes"))
     }
 
     async fn attempt(&self, host: &Host, prompts: Prompts) -> Result<Remote, ApiError> {
-        let session = Arc::new(Session::open(host, prompts).await?);
-        // `--host` may name a removed node, whose data can still be exported.
-        let cluster = match self.context {
-            Some(_) => tokio::try_join!(cluster_of(&session), require_member(&session))?.0,
-            None => cluster_of(&session).await?,
+        let connection = match host.https_port() {
+            Some(port) => Connection::Https(Box::new(https::Session::new(host, port)?)),
+            None => Connection::Ssh(Arc::new(Session::open(host, prompts).await?)),
+        };
+        let cluster = match &connection {
+            // `--host` may name a removed node, whose data can still be exported. Such a node accepts no token.
+            Connection::Ssh(session) if self.context.is_some() || self.hosts.len() > 1 => {
+                tokio::try_join!(cluster_of(session), require_member(session))?.0
+            }
+            other => other.client(PROBE_TIMEOUT).cluster().await?.id,
         };
         if let Some(expected) = self.cluster.filter(|expected| *expected != cluster) {
             return Err(other_cluster(host, cluster, expected)
                 .hint("correct the context with 'flocker context rm' and 'flocker context add'"));
         }
-        Ok(Remote { session, nodes: self.clone(), cluster })
+        Ok(Remote { connection, nodes: self.clone(), cluster })
     }
 }
 

@@ -11,12 +11,14 @@ use flocker_api::{
 };
 use flocker_protocol::style::Style;
 
+pub(crate) mod access;
 pub(crate) mod addresses;
 pub(crate) mod backups;
 mod cluster;
 pub mod history;
 pub(crate) mod network;
 pub mod nodes;
+mod overview;
 pub mod placement;
 pub(crate) mod projects;
 mod sanitize;
@@ -29,6 +31,7 @@ pub(crate) mod values;
 
 pub use cluster::{routes, routes_of, status, status_with};
 pub use nodes::{node, nodes, removal, tokens};
+pub(crate) use overview::{overview, urls};
 pub use placement::placement;
 pub use sanitize::Harmless;
 pub use secrets::secrets;

@@ -10,6 +10,7 @@
 //! internal, but `flocker-api` re-exports its types and most of its public modules: an item that is
 //! added to one of those becomes part of the released API.
 
+pub mod access;
 mod addresses;
 pub mod attach;
 mod backups;
@@ -49,6 +50,7 @@ pub mod secrets;
 pub mod services;
 pub mod status;
 pub mod tokens;
+pub mod usage;
 pub mod volumes;
 
 pub use addresses::{AddressList, AddressRequest, AddressSettings, AddressStatus};

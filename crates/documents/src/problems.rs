@@ -302,6 +302,8 @@ pub enum ProblemKind {
     DnsUpdate,
     /// A node's watchdog resets it only after its leases have expired.
     WatchdogSlow,
+    /// An API token that is in use is about to expire, or has expired.
+    TokenExpiring,
     /// Reported by another release.
     #[serde(other)]
     Unknown,

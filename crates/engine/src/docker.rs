@@ -25,6 +25,7 @@ pub mod inventory;
 mod layers;
 pub mod registry;
 mod selinux;
+pub mod upload;
 
 pub use selinux::uses_selinux;
 

@@ -60,6 +60,8 @@ struct State {
     started: u32,
     is_starting: bool,
     logs: BTreeMap<ServiceId, Vec<u8>>,
+    /// Keeps the logs open that are followed.
+    followers: Vec<mpsc::Sender<io::Result<Bytes>>>,
     saved_on_exit: BTreeMap<ServiceId, std::path::PathBuf>,
 }
 
@@ -378,12 +380,13 @@ impl Engine for FakeEngine {
         Ok(Attached { input: mpsc::channel(1).0, output: mpsc::channel(1).1 })
     }
 
-    async fn logs(&self, service: ServiceId, _: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
+    async fn logs(&self, service: ServiceId, query: LogQuery) -> mpsc::Receiver<io::Result<Bytes>> {
         let (sender, receiver) = mpsc::channel(1);
         let log = self.state().logs.get(&service).cloned();
         if let Some(log) = log {
             sender.try_send(Ok(log.into())).ok();
         }
+        self.state().followers.extend(query.follow.then_some(sender));
         receiver
     }
 

@@ -27,6 +27,7 @@ mod networks;
 mod normalize;
 mod placement;
 mod ports;
+mod positions;
 mod resources;
 mod routes;
 mod secrets;
@@ -50,6 +51,7 @@ use flocker_model::PullPolicy;
 pub use build::Build;
 pub use canonical::{Canonical, canonical};
 pub use diagnostics::{Diagnostic, Severity};
+pub use positions::Positions;
 #[doc(hidden)]
 pub use storage::is_system_path;
 
@@ -121,6 +123,8 @@ pub struct Details {
     pub self_named: BTreeSet<Name>,
     /// The images that are built only if they are neither present nor pulled under this policy.
     pub prebuilt: BTreeMap<String, PullPolicy>,
+    /// Where its keys are written.
+    pub positions: Positions,
 }
 
 /// Why nothing was loaded.
@@ -257,6 +261,7 @@ fn load_logged(
     if defined.is_spread {
         project.spread();
     }
+    details.positions = Positions::of(&defined, log);
     details.prebuilt = build::prebuilt(&defined, &builds, log);
     secrets::resolve(&mut project.deployment.secrets, &defined, &context, log)?;
     Ok(Some(Loaded::Project(Box::new(project), builds)))

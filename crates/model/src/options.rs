@@ -161,6 +161,12 @@ impl ContainerOptions {
         *self == Self::default()
     }
 
+    /// All Docker fields that a service may set.
+    #[doc(hidden)]
+    pub fn docker_fields() -> impl Iterator<Item = &'static str> {
+        CONFIG_FIELDS.iter().chain(HOST_CONFIG_FIELDS).copied()
+    }
+
     /// Checks that a service may set all of these Docker fields. The engine checks their types.
     ///
     /// # Errors

@@ -31,6 +31,17 @@ pub struct Existing {
     pub routes: BTreeMap<RouteKey, RouteSpec>,
 }
 
+/// The routes of a deployment, with one for each member in place of a set's.
+///
+/// # Errors
+/// If a set cannot be formed.
+pub fn routes_of_members(
+    deployment: &Deployment,
+    existing: &Existing,
+) -> Result<Vec<flocker_manifest::RouteDraft>, ApiError> {
+    Ok(expand(deployment, existing)?.deployment.routes)
+}
+
 /// The records to write, in this order, and what to tell the user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {

@@ -1,17 +1,68 @@
-//! Sends a Docker image over a link: `docker save` in pieces, each after its length. An empty piece ends it.
+//! How images travel between the command line and nodes. On a link, that is `docker save` in pieces, each after its
+//! length. An empty piece ends it.
 
 use std::io::{self, BufRead, Write};
 
 use bytes::Bytes;
 use flocker_api::ApiError;
+use flocker_base::Name;
 use flocker_engine::docker::images::LocalImages;
+use flocker_engine::docker::registry;
 use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::link::Link;
 
 /// The pieces that wait between Docker and the link.
 const QUEUE: usize = 16;
+
+/// Begins the names of the images that scoped tokens have uploaded. No such host can exist.
+pub const PRIVATE_REGISTRY: &str = "flocker.invalid";
+
+/// The name under which nodes keep a project's own upload of an image.
+pub fn private_name(project: &Name, image: &str) -> String {
+    format!("{PRIVATE_REGISTRY}/{project}/{}", without_port(image))
+}
+
+/// An image's name in a form that can follow another registry's.
+fn without_port(image: &str) -> String {
+    let name = registry::short_name(image);
+    let (path, last) = name.split_at(name.rfind('/').unwrap_or(0));
+    path.to_ascii_lowercase().replace(':', "_") + last.trim_end_matches(":latest")
+}
+
+/// A deployed image's name without what [`private_name`] has put in front of it.
+pub fn public_name(image: &str) -> &str {
+    let private = image.strip_prefix(PRIVATE_REGISTRY).and_then(|rest| rest.splitn(3, '/').nth(2));
+    private.unwrap_or(image)
+}
+
+/// Whether a deployed image is the one that a file names, or a project's upload of that.
+pub fn is_named(deployed: &str, named: &str) -> bool {
+    deployed == named
+        || (public_name(deployed) != deployed && public_name(deployed) == without_port(named))
+}
+
+/// What a client without access to a node's Docker asks about one of a project's images.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ImageTask {
+    /// Also counts how many of these layers, from the lowest, the node has.
+    Find(Vec<String>),
+    /// The archive of `docker save` follows, as [`flocker_model::exec::Input`] messages.
+    Load,
+    Untag,
+}
+
+/// The image on the node, after an [`ImageTask`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NodeImage {
+    pub id: Option<String>,
+    pub created_ms: u64,
+    /// The node's.
+    pub architecture: String,
+    pub layers: usize,
+}
 
 pub(crate) async fn send(from: &LocalImages, name: &str, link: &mut Link) -> Result<(), ApiError> {
     let failed = |why: String| ApiError::internal(format!("cannot read image {name}: {why}"));

@@ -28,7 +28,7 @@ pub mod config;
 pub mod control;
 pub mod definition_size;
 pub mod exchange;
-mod image;
+pub mod image;
 pub mod lifecycle;
 pub mod link;
 pub mod machine;

@@ -18,6 +18,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::control::{Change, Extras, LastExit, NodeTask};
 use crate::exchange::Place;
+use crate::image::{ImageTask, NodeImage};
 use crate::reply::{Reply, newtype};
 use crate::run::{Define, Defined, Start};
 
@@ -48,6 +49,9 @@ pub enum Request {
     },
     /// Answered with the receiver's name.
     Pull {
+        /// The project that it is for. Older clients send none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        project: Option<Name>,
         image: String,
         platform: Option<String>,
         logins: BTreeMap<String, SecretValue>,
@@ -83,6 +87,14 @@ pub enum Request {
         lift: Restrictions,
         #[serde(skip)]
         reply: Reply<Vec<Isolated>>,
+    },
+    /// Concerns the receiver's Docker.
+    Image {
+        project: Name,
+        image: String,
+        task: ImageTask,
+        #[serde(skip)]
+        reply: Reply<NodeImage>,
     },
     /// Records that a node is being upgraded. After an empty answer the client sends [`UPGRADE_HEARTBEAT`]s and
     /// then [`UPGRADE_ENDED`]. Without a node it only replaces the record of an interrupted upgrade.

@@ -200,6 +200,7 @@ fn sessions_keep_their_json() {
         {"Run":{"spec":$SPEC,"node":"one","process":{"order":{"command":["sh"],"terminal":null},"overrides":{"user":null,"directory":null,"variables":[],"privileged":false,"detach":false},"entrypoint":null,"name":null,"secrets":{}},"temporary":[]}}
         {"Exchange":{"place":{"Member":{"volume":"data","member":"db"}},"is_relayed":false}}
         {"Isolation":{"project":null,"lift":{"network":true,"schedules":false}}}
+        {"Image":{"project":"shop","image":"web","task":{"Find":["sha256:1"]}}}
         {"Upgrade":{"node":"one"}}"#,
     );
     assert_variants::<NodeTask>(

@@ -13,7 +13,7 @@
 //! ```layers
 //! peers fuzzing
 //! endpoint testing
-//! join
+//! join https
 //! connection tls socket
 //! config runtime
 //! error identity batch udp
@@ -37,6 +37,7 @@ pub mod connection;
 pub mod endpoint;
 pub mod error;
 pub mod frame;
+pub mod https;
 pub mod identity;
 pub mod join;
 pub mod peers;

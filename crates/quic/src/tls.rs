@@ -97,6 +97,12 @@ pub(crate) fn seeker(
 
 /// What a newcomer asks: a chain that ends in the authority with this fingerprint.
 pub(crate) fn joiner(ca_fingerprint: [u8; 32]) -> Result<Arc<QuicClientConfig>, QuicError> {
+    let mut config = pinned_client(ca_fingerprint)?;
+    config.alpn_protocols = vec![JOIN_ALPN.to_vec()];
+    Ok(Arc::new(QuicClientConfig::try_from(config).map_err(unusable)?))
+}
+
+pub(crate) fn pinned_client(ca_fingerprint: [u8; 32]) -> Result<ClientConfig, QuicError> {
     let verifier = PinnedAuthority { ca_fingerprint, provider: ring_provider() };
     let mut config = ClientConfig::builder_with_provider(ring_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -104,9 +110,8 @@ pub(crate) fn joiner(ca_fingerprint: [u8; 32]) -> Result<Arc<QuicClientConfig>, 
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
-    config.alpn_protocols = vec![JOIN_ALPN.to_vec()];
     config.resumption = Resumption::disabled();
-    Ok(Arc::new(QuicClientConfig::try_from(config).map_err(unusable)?))
+    Ok(config)
 }
 
 /// Trusts the one authority whose certificate hashes to the pin, and what it signed. The name in
@@ -245,7 +250,7 @@ fn wall_time(clock: &Arc<dyn Clock>) -> Arc<dyn TimeProvider> {
 }
 
 /// AES-128 first: measured, it is the cheapest on machines with AES instructions.
-fn ring_provider() -> Arc<CryptoProvider> {
+pub(crate) fn ring_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
             provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -262,7 +267,7 @@ fn roots(identity: &Identity) -> Result<RootCertStore, QuicError> {
     Ok(roots)
 }
 
-fn chain(identity: &Identity) -> Vec<CertificateDer<'static>> {
+pub(crate) fn chain(identity: &Identity) -> Vec<CertificateDer<'static>> {
     let between = identity.intermediates.iter().cloned();
     std::iter::once(identity.cert_der.clone())
         .chain(between)
@@ -271,10 +276,10 @@ fn chain(identity: &Identity) -> Vec<CertificateDer<'static>> {
         .collect()
 }
 
-fn key(identity: &Identity) -> PrivateKeyDer<'static> {
+pub(crate) fn key(identity: &Identity) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from(identity.key_der.to_vec()).into()
 }
 
-fn unusable(error: impl std::fmt::Display) -> QuicError {
+pub(crate) fn unusable(error: impl std::fmt::Display) -> QuicError {
     QuicError::Identity(error.to_string())
 }

@@ -33,6 +33,7 @@ use flocker_releases::deployment::{project_rollback, replacement};
 use flocker_releases::{lifecycle, rollout, service_rollback};
 use flocker_replicate::transfer::Totals;
 use flocker_tasks::SpawnBoxed as _;
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -123,8 +124,21 @@ impl Reporter {
     }
 }
 
+/// Decides whether a caller's request runs, and learns how it has ended.
+pub trait Gate: Send {
+    /// It may narrow the request.
+    fn admit<'a>(&'a mut self, request: &'a mut Request) -> BoxFuture<'a, Result<(), ApiError>>;
+
+    fn end(&mut self, error: Option<&ApiError>);
+}
+
 /// Serves one request of the command line.
-pub async fn serve(cx: &Arc<TransferContext>, stream: Box<dyn Duplex>, stop: CancellationToken) {
+pub async fn serve(
+    cx: &Arc<TransferContext>,
+    stream: Box<dyn Duplex>,
+    gate: &mut dyn Gate,
+    stop: CancellationToken,
+) {
     let (cx, mut tasks) = (Arc::clone(cx), JoinSet::new());
     let (client, mut signals) = Link::over(stream, "the command line", &mut tasks);
     let user = Reporter { cx: Arc::clone(&cx), signals: client.signaller(), began: cx.now() };
@@ -140,10 +154,14 @@ pub async fn serve(cx: &Arc<TransferContext>, stream: Box<dyn Duplex>, stop: Can
     let links = vec![client];
     let mut coordinator = Coordinator { cx, links, tasks, user, interrupted, abandoned };
     let outcome = match first {
-        Ok(Some(Signal::Request(request))) => Box::pin(coordinator.run(*request)).await,
+        Ok(Some(Signal::Request(mut request))) => match gate.admit(&mut request).await {
+            Ok(()) => Box::pin(coordinator.run(*request)).await,
+            Err(refusal) => Err(refusal),
+        },
         _ => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
             .hint("the CLI and agent versions may differ: see 'flocker version'")),
     };
+    gate.end(outcome.as_ref().err());
     let Coordinator { cx, links, tasks, user, .. } = coordinator;
     let closing = async move {
         user.signals

@@ -21,11 +21,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 pub(crate) mod control;
-mod inventory;
+pub(crate) mod inventory;
 mod node_task;
 pub(super) mod run;
 pub(crate) mod session;
 pub(crate) mod upgrade;
+mod upload;
 
 use crate::api::attach::{PeerRequest, Said, hear, say};
 use crate::api::{ApiError, AttachRequest, AttachTo, Duplex, ErrorCode};
@@ -49,25 +50,20 @@ const MOVED_LOG_WINDOW: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Attaches somebody to a service, wherever that is.
-pub(super) async fn run(cx: &Arc<Context>, request: AttachRequest, mut stream: Box<dyn Duplex>) {
-    let begun = find_service(cx, &request.service).and_then(|spec| match &request.node {
-        Some(node) => named(cx, node).map(|node| (spec, Some(node))),
-        None => Ok((spec, None)),
-    });
-    let refused = match (begun, request.to) {
-        (Ok((spec, node)), AttachTo::Log(query)) => {
-            return deliver(stream, |said| logs(cx, spec, node, (query, false), said)).await;
+pub(crate) async fn run(
+    cx: &Arc<Context>,
+    request: AttachRequest,
+    stream: &mut Box<dyn Duplex>,
+) -> Result<(), ApiError> {
+    let spec = find_service(cx, &request.service)?;
+    let node = request.node.map(|node| named(cx, &node)).transpose()?;
+    match request.to {
+        AttachTo::Log(query) => {
+            deliver(stream, |said| logs(cx, spec, node, (query, false), said)).await;
+            Ok(())
         }
-        (Ok((spec, node)), AttachTo::Command(order)) => {
-            match command(cx, &spec, node, order, &mut stream).await {
-                Ok(()) => return,
-                Err(error) => error,
-            }
-        }
-        (Err(error), _) => error,
-    };
-    // Who is gone does not want to know.
-    drop(say(&mut stream, &Said::failed(&refused)).await);
+        AttachTo::Command(order) => command(cx, &spec, node, order, stream).await,
+    }
 }
 
 /// Answers a peer. Without a context, a command gets no note on the files that it has written.

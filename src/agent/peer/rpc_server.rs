@@ -28,7 +28,6 @@ use flocker_moves::migration::{
     connections, estimate, promote, relief, relocate, replace, rollback,
 };
 use flocker_records::lifecycle::schedule::History;
-use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::{image_pins, node_checks, project_images};
 use flocker_releases::restore_point::participant;
 use flocker_releases::rollout;
@@ -104,10 +103,7 @@ impl Handler for RpcServer {
     }
 }
 
-async fn answer_added(
-    cx: &Arc<ReleaseContext>,
-    request: AddedRequest,
-) -> Result<Bytes, rpc::RpcError> {
+async fn answer_added(cx: &Arc<Features>, request: AddedRequest) -> Result<Bytes, rpc::RpcError> {
     rpc::encode(&match request {
         AddedRequest::ResetMembers(reset) => started(members::start(cx, reset)),
         AddedRequest::ExpectSessions(all) => connections::expect(cx, all),
@@ -167,6 +163,15 @@ async fn answer_added(
         AddedRequest::MoveVolume(volume, to) => {
             let moved = Box::pin(relocate::move_idle(cx, volume, to)).await;
             moved.map_or_else(Reply::Refused, |()| Reply::Done)
+        }
+        AddedRequest::AuditPush(entries) => {
+            cx.access.audit.merge(entries, cx.clock.wall());
+            return rpc::encode(&());
+        }
+        AddedRequest::AuditPull(cursor) => return rpc::encode(&cx.access.audit.page(cursor)),
+        AddedRequest::Usage(subject) => {
+            let samples = flocker_base::sync::locked(&cx.usage).of(subject);
+            return rpc::encode(&samples);
         }
         AddedRequest::Awaited(volume) => return rpc::encode(&startup::awaited(cx, volume)),
         AddedRequest::LogDirectories => return rpc::encode(&log_directories::own(cx).await),

@@ -1,6 +1,6 @@
 //! The agent's tasks, in the order in which they start. They stop in reverse.
 
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result};
@@ -22,7 +22,8 @@ use flocker_transfers::takeover::compose_return;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::api::listener::Listener;
+use crate::agent::api::access::audit;
+use crate::agent::api::access::listener::{self, Listener};
 use crate::agent::api::{AgentOperations, tokens};
 use crate::agent::features::Features;
 use crate::agent::maintenance::node_removal::{self, NodeRemoval};
@@ -100,7 +101,7 @@ impl Agent {
         if options.join.is_some() && cx.map_view().nodes().count() == 1 {
             self.hold_edits_until_synchronised();
         }
-        self.spawn_api(socket, tls, Arc::new(operations));
+        self.spawn_api(socket, (options.bind, tls), Arc::new(operations));
         telemetry::spawn(supervisor, cx, options.metrics, diagnosis::mesh_status);
         if let Some(pool) = self.pool.clone().filter(|_| !options.witness) {
             maintenance::pool::spawn(supervisor, cx, pool);
@@ -211,11 +212,18 @@ impl Agent {
     fn spawn_api(
         &self,
         socket: ApiSocket,
-        tls: Option<Listener>,
+        (address, tls): (IpAddr, Option<Listener>),
         operations: Arc<AgentOperations>,
     ) {
+        self.spawn("audit log", audit::keep_saved);
+        self.spawn("audit copies", audit::keep_copied);
+        let (configured, served) =
+            (tls.as_ref().and_then(Listener::address), Arc::clone(&operations));
+        self.spawn("api listener", move |_, stop| {
+            listener::follow_cluster(served, (address, configured), stop)
+        });
         if let Some(tls) = tls {
-            tls.spawn(&self.supervisor, Arc::clone(&operations));
+            tls.spawn(&self.supervisor, &operations);
         }
         let path = socket.path().to_owned();
         let first = Arc::new(Mutex::new(Some(socket)));

@@ -48,6 +48,13 @@ fn describe(command: &str, page: &mut String) {
     for (title, lines) in entries(rest.lines(), " ") {
         match title {
             "Commands:" => subcommands = subcommands_of(command, &lines),
+            _ if is_top
+                && lines
+                    .first()
+                    .is_some_and(|line| line.trim().starts_with(char::is_lowercase)) =>
+            {
+                subcommands.extend(subcommands_of(command, &lines));
+            }
             "Examples:" => blocks += &examples(&lines),
             "Global options:" | "Exit codes:" if !is_top => {}
             _ if lines.first().is_some_and(|line| line.trim().starts_with(['-', '<', '['])) => {

@@ -22,7 +22,7 @@ For completion and checks in an editor that uses the YAML language server, copy 
 ```
 
 The schema refers to Compose's own, which the editor downloads. It checks names and types; \
-`flocker deploy --check` checks everything.";
+`flocker deploy --check` also checks the values, and `--plan` checks the file against the cluster.";
 
 enum Type {
     Text,

@@ -134,6 +134,9 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("secret rm", "secret rm key").after(&["secret set"]),
     operation("token revoke", "token revoke TOKEN"),
     operation("api-token create", "api-token create ci"),
+    operation("deploy token", "api-token create pipeline --role deploy --projects shop"),
+    operation("api-token grant", "api-token grant pipeline port=25").after(&["deploy token"]),
+    operation("api-token ungrant", "api-token ungrant pipeline port=25").after(&["deploy token", "api-token grant"]),
     operation("api-token revoke", "api-token revoke ci").after(&["api-token create"]),
 ];
 

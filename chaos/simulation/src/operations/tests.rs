@@ -9,6 +9,8 @@ use super::catalog;
 
 /// Each request that is no GET, with a command that sends it.
 const REQUESTS: &str = "
+access show: api status; access enable: api enable; access disable: api disable; access create-token: api-token create;
+access revoke-token: api-token revoke; access grant: api-token grant; access ungrant: api-token ungrant;
 addresses add: address add; addresses remove: address rm;
 attach: exec; bundles find: deploy; bundles append: deploy; bundles commit: deploy; deploy: Flocker 1 files;
 maintenance list: maintenance ls; maintenance on: maintenance on; maintenance off: maintenance off;
@@ -36,7 +38,7 @@ volumes unmount: snapshot unmount; volumes rollback: snapshot rollback; volumes/
 volumes/edits roll-back-member: snapshot rollback; volumes/edits remove-member: volume rm";
 
 /// The last words of the commands that only read.
-const READING: &str = "ls ps show status logs top stats jobs history diff browse verify events doctor version completion config images port wait";
+const READING: &str = "ls ps show status logs top stats jobs history diff browse verify events doctor version completion config images port wait audit";
 
 /// Commands, and why the generator lacks them.
 const LEFT_OUT: [(&str, &str); 12] = [
@@ -55,7 +57,10 @@ const LEFT_OUT: [(&str, &str); 12] = [
     ),
     ("service exec", "it is exec"),
     ("node add, upgrade", "they need SSH; nodes join with a token instead"),
-    ("https enable, https disable, notify add, notify test, notify rm", "they need TCP"),
+    (
+        "api enable, api disable, https enable, https disable, notify add, notify test, notify rm",
+        "they need TCP",
+    ),
     ("network range, cp", "they need a real container"),
     ("sync", "it compares real files' times, and no simulated application has a relative path"),
     ("snapshot mount, snapshot unmount", "they need FUSE"),

@@ -72,10 +72,12 @@ pub enum Capability {
     StoredRouteRules = 31,
     /// They send all packets through the tunnel, whatever range is trusted.
     Vxlan = 32,
+    /// They open no listener for `flocker api enable`, refuse limited tokens, and keep no audit log.
+    Access = 33,
 }
 
 impl Capability {
-    const LAST: Self = Self::Vxlan;
+    const LAST: Self = Self::Access;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -109,6 +111,7 @@ impl Capability {
                 "use 'forward-auth', maintenance, or an added route to a restricted service"
             }
             Self::Vxlan => "use VXLAN",
+            Self::Access => "use limited tokens",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",

@@ -163,6 +163,11 @@ impl Certificate {
         }
     }
 
+    /// The present certificate, with its chain and its key.
+    pub fn identity(&self) -> flocker_quic::Identity {
+        locked(&self.state).identity.to_quic()
+    }
+
     /// What a person has to know of it.
     pub fn attention(&self) -> Vec<Finding> {
         let state = locked(&self.state);

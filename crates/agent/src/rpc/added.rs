@@ -58,6 +58,12 @@ pub enum AddedRequest {
     MoveVolume(VolumeId, StoreId),
     /// Answered with what the volume's services have yet to serve on the receiver.
     Awaited(VolumeId),
+    /// Entries that the sender has added to its audit log. Answered with `()`.
+    AuditPush(Vec<flocker_access::audit::Stored>),
+    /// Answered with the next page of the receiver's audit log, and the cursor after it.
+    AuditPull(Option<flocker_access::audit::Cursor>),
+    /// Answered with the samples that the receiver has of a service, or of its machine.
+    Usage(Option<ServiceId>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

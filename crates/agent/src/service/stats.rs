@@ -57,9 +57,9 @@ pub async fn everywhere(cx: &Arc<Context>, services: Vec<Name>) -> Result<Servic
 
 /// What the services on this node take.
 pub async fn own(cx: &Arc<Context>) -> Vec<InstanceStats> {
-    let before = look(cx).await;
+    let before = counters(cx).await;
     tokio::time::sleep(SPAN).await;
-    let (after, view) = (look(cx).await, cx.map_view());
+    let (after, view) = (counters(cx).await, cx.map_view());
     let told = after.into_iter().filter_map(|(instance, (of, at, now))| {
         let (_, then, before) = before.get(&instance)?;
         let service = view.service(&of)?.spec.name.clone();
@@ -68,8 +68,11 @@ pub async fn own(cx: &Arc<Context>) -> Vec<InstanceStats> {
     told.collect()
 }
 
-/// By instance: the service, when it was looked at, and what it had taken by then.
-async fn look(cx: &Arc<Context>) -> BTreeMap<ServiceId, (ServiceId, BootTime, Stats)> {
+/// For each instance: its service, when its counters were read, and their values.
+pub type Counters = BTreeMap<ServiceId, (ServiceId, BootTime, Stats)>;
+
+/// Reads the counters of this node's instances.
+pub async fn counters(cx: &Arc<Context>) -> Counters {
     let instances = cx.engine.instances().await;
     let looked = stream::iter(instances).map(async |instance| {
         let stats = cx.engine.stats(instance.service).await;

@@ -38,10 +38,10 @@ impl Server {
         let (lines, reader) = mpsc::channel(self.config.progress_queue);
         let (queue, patience) = (self.config.progress_queue, self.config.body_deadline);
         let operations = Arc::clone(&self.operations);
-        self.running.spawn(crate::caller::inherit(async move {
+        let (progress, steps) = mpsc::channel(queue);
+        let work = crate::call::recorded(work(progress));
+        self.running.spawn(crate::call::inherit(async move {
             let _slot = slot;
-            let (progress, steps) = mpsc::channel(queue);
-            let work = Box::pin(work(progress));
             let work = async move { work.await.map_err(|error| operations.describe(error)) };
             tell(Box::pin(work), steps, lines, patience, as_line).await;
         }));

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::{Envelopeless, Server, Shared, answer};
 use crate::error::{ApiError, ErrorCode};
-use crate::projects::{DownRequest, ProjectRequest};
+use crate::projects::{DownRequest, ProjectOutcome, ProjectRequest};
 
 /// The longest directory of a project, in bytes.
 const MAX_DIRECTORY: usize = 4096;
@@ -80,7 +80,20 @@ async fn deploy(State(server): Shared, request: Request) -> Response {
         (Err(error), _) | (_, Err(error)) => return answer::<Envelopeless>(Err(error)),
     };
     let (operations, is_plan) = (Arc::clone(&server.operations), body.plan);
-    let work = async move { operations.release_project(body, directory).await };
+    let record = crate::call::take_record();
+    let work = async move {
+        let result = operations.release_project(body, directory).await;
+        // The client repeats such a request, which has changed nothing yet.
+        let is_fetching = result
+            .as_ref()
+            .is_ok_and(|own| matches!(own.reply.outcome, ProjectOutcome::Fetching(_)));
+        let fetching =
+            is_fetching.then(|| ApiError::new(ErrorCode::TimedOut, "images are being fetched"));
+        if let Some(record) = record {
+            record.end(result.as_ref().err().or(fetching.as_ref()));
+        }
+        result
+    };
     answer(if is_plan { server.within_deadline(work).await } else { server.to_the_end(work).await })
 }
 

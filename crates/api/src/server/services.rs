@@ -203,7 +203,7 @@ async fn upgrade(server: &Arc<Server>, mut request: Request, has_body: bool) -> 
         }
     };
     let (operations, stop) = (Arc::clone(&server.operations), server.stopping.clone());
-    server.running.spawn(crate::caller::inherit(async move {
+    server.running.spawn(crate::call::inherit(async move {
         let _slot = slot;
         let attached = async {
             match (upgrade.await.map(TokioIo::new), body) {

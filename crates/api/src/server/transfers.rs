@@ -32,7 +32,7 @@ async fn transfer(State(server): Shared, mut request: Request) -> Response {
     };
     let upgrade = hyper::upgrade::on(&mut request);
     let (operations, stop) = (Arc::clone(&server.operations), server.stopping.clone());
-    server.running.spawn(crate::caller::inherit(async move {
+    server.running.spawn(crate::call::inherit(async move {
         let _slot = slot;
         match upgrade.await {
             Ok(stream) => operations.transfer(Box::new(TokioIo::new(stream)), stop).await,

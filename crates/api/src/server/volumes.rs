@@ -15,7 +15,7 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 
-use super::{Envelopeless, Role, Server, Shared, Told, answer, line};
+use super::{Envelopeless, Server, Shared, Told, answer, line};
 use crate::error::{ApiError, ErrorCode};
 use crate::volumes::{FileRequest, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest};
 
@@ -27,7 +27,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 async fn volume(State(server): Shared, request: Request) -> Response {
-    let is_remote = request.extensions().get::<Role>().is_some();
+    let is_remote = server.permission.is_some();
     let body: VolumeRequest = match server.body(request).await {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),

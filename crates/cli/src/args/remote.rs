@@ -33,7 +33,7 @@ pub(crate) struct ContextAdd {
     /// The context's name.
     #[arg(value_parser = new_name)]
     pub(crate) name: String,
-    /// Nodes of one cluster, each as `[ssh://][USER@]HOST[:PORT]`.
+    /// Nodes of one cluster, each as `[ssh://][USER@]HOST[:PORT]` or `https://HOST[:PORT]`.
     #[arg(value_name = "HOST", required = true)]
     pub(crate) hosts: Vec<Host>,
 }
@@ -136,26 +136,4 @@ pub(crate) struct Ui {
     /// Let the page restart, move, drain, roll back and restore, after a confirmation.
     #[arg(long)]
     pub(crate) admin: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ApiToken {
-    /// Create a token and print it. It cannot be shown again.
-    #[command(after_long_help = help::api_token_create())]
-    Create {
-        /// Its name.
-        name: Name,
-        /// Allow changes, which is equivalent to root on every node. The default is read-only.
-        #[arg(long)]
-        admin: bool,
-    },
-    /// List the tokens.
-    #[command(visible_alias = "list", after_long_help = help::api_token_ls())]
-    Ls,
-    /// Revoke a token.
-    #[command(after_long_help = help::api_token_revoke())]
-    Revoke {
-        /// Its name.
-        name: Name,
-    },
 }

@@ -1,94 +1,141 @@
-//! `flocker api-token`. A token is generated here, and only its hash is sent to the agent.
+//! `flocker api-token`.
 
-use flocker_api::client::Client;
-use flocker_api::server::Role;
+use std::cmp::Reverse;
+
+use flocker_api::access::{AccessRequest, ApiTokenStatus, TokenRole};
 use flocker_api::{ApiError, ErrorCode, Schema, SecretReply, SecretRequest};
-use flocker_base::Name;
-use flocker_gossip::model::SecretName;
+use flocker_base::clock::millis;
 use flocker_manifest::SecretValue;
-use flocker_protocol::api_token::{TokenId, hash};
+use flocker_protocol::api_token::{Kind, TokenId, hash};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde::Serialize;
 
+use super::api::{ask, too_old};
 use super::{CHANGING, Context, MAY_GO_ON, unless_interrupted};
-use crate::args::remote::ApiToken;
+use crate::args::access::{ApiToken, Grants, Role, TokenCreate};
 use crate::output::{self, Ended};
 
-/// The tokens that were created, listed or revoked.
+/// The tokens that were created, listed, changed or revoked.
 #[derive(Serialize)]
 struct Tokens {
-    tokens: Vec<Entry>,
+    tokens: Vec<ApiTokenStatus>,
 }
 
 impl Schema for Tokens {
     const SCHEMA: &'static str = "flocker.api-tokens/1";
 }
 
-#[derive(Serialize)]
-struct Entry {
-    name: Name,
-    role: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<String>,
-    #[serde(skip)]
-    secret: SecretName,
-}
-
 pub(crate) async fn run(context: &Context, command: ApiToken) -> Result<(), Ended> {
-    let tokens = unless_interrupted(apply(&context.client(CHANGING), &command), MAY_GO_ON).await?;
+    let mut tokens = match ask(context, &AccessRequest::Show).await? {
+        Some(status) => apply(context, &command, status.tokens).await?,
+        None => unless_interrupted(apply_as_secrets(context, &command), MAY_GO_ON).await?,
+    };
+    tokens.sort_by_key(|token| Reverse(token.role));
     if context.json() {
         return output::document(Tokens { tokens });
     }
-    let line = |Entry { name, role, token, .. }: Entry| match (token, &command) {
+    let width = tokens.iter().map(|token| token.name.as_str().len()).max().unwrap_or(0);
+    let line = |status: &ApiTokenStatus| match (&status.token, &command) {
         (Some(token), _) => format!("{token}\n"),
-        _ if context.quiet() => format!("{name}\n"),
-        (_, ApiToken::Revoke { .. }) => format!("revoked {name}\n"),
-        _ => format!("{role:<6} {name}\n"),
+        _ if context.quiet() => format!("{}\n", status.name),
+        (_, ApiToken::Revoke { .. }) => format!("revoked {}\n", status.name),
+        _ => crate::render::access::token(status, width),
     };
-    output::result(&tokens.into_iter().map(line).collect::<String>())
+    output::result(&tokens.iter().map(line).collect::<String>())
 }
 
-async fn apply(client: &Client, command: &ApiToken) -> Result<Vec<Entry>, ApiError> {
+fn role(args: &TokenCreate) -> TokenRole {
+    match args.role {
+        _ if args.admin => TokenRole::Admin,
+        Some(Role::Admin) => TokenRole::Admin,
+        Some(Role::Deploy) => TokenRole::Deploy,
+        Some(Role::Read) | None => TokenRole::Read,
+    }
+}
+
+async fn apply(
+    context: &Context,
+    command: &ApiToken,
+    before: Vec<ApiTokenStatus>,
+) -> Result<Vec<ApiTokenStatus>, ApiError> {
+    let (name, request) = match command {
+        ApiToken::Ls => return Ok(before),
+        ApiToken::Create(args) => {
+            let request = AccessRequest::CreateToken {
+                name: args.name.clone(),
+                role: role(args),
+                projects: args.projects.clone(),
+                valid_for_ms: args.expires.map(millis),
+                grants: args.grant.clone(),
+            };
+            (&args.name, request)
+        }
+        ApiToken::Grant(Grants { name, grants }) => {
+            (name, AccessRequest::Grant { name: name.clone(), grants: grants.clone() })
+        }
+        ApiToken::Ungrant(Grants { name, grants }) => {
+            (name, AccessRequest::Ungrant { name: name.clone(), grants: grants.clone() })
+        }
+        ApiToken::Revoke { name } => (name, AccessRequest::RevokeToken { name: name.clone() }),
+    };
+    let after = ask(context, &request).await?.ok_or_else(too_old)?.tokens;
+    let mut shown = if matches!(command, ApiToken::Revoke { .. }) { before } else { after };
+    shown.retain(|token| token.name == *name);
+    Ok(shown)
+}
+
+/// For an agent before release 0.5, which knows tokens only as secrets, and none with limits.
+async fn apply_as_secrets(
+    context: &Context,
+    command: &ApiToken,
+) -> Result<Vec<ApiTokenStatus>, ApiError> {
+    let (client, usage) =
+        (context.client(CHANGING), |text: String| ApiError::new(ErrorCode::Usage, text));
     let SecretReply::Secrets(list) = client.secret(&SecretRequest::List).await? else {
         return Err(ApiError::internal("the agent did not list its secrets"));
     };
-    let entry =
-        |id: TokenId, secret| Entry { role: id.role_name(), name: id.name, token: None, secret };
-    let all = list.secrets.into_iter().map(|it| it.name);
-    let all = all.filter_map(|it| Some(entry(TokenId::of_secret(it.as_str())?, it)));
-    let mut all: Vec<Entry> = all.collect();
+    let mut all: Vec<_> =
+        list.secrets.iter().filter_map(|it| TokenId::of_secret(it.name.as_str())).collect();
+    let status = |id: TokenId| match id.kind {
+        Kind::Read => ApiTokenStatus::new(id.name, TokenRole::Read),
+        Kind::Admin => ApiTokenStatus::new(id.name, TokenRole::Admin),
+        Kind::Limited => ApiTokenStatus::new(id.name, TokenRole::Deploy),
+    };
     match command {
-        ApiToken::Ls => {}
-        ApiToken::Create { name, .. } if all.iter().any(|it| it.name == *name) => {
-            return Err(ApiError::new(
-                ErrorCode::Usage,
-                format!("API token {name} already exists"),
-            )
-            .hint("revoke it first, or choose another name"));
+        ApiToken::Ls if all.iter().all(|id| id.kind != Kind::Limited) => {}
+        ApiToken::Create(TokenCreate { name, .. }) if all.iter().any(|id| id.name == *name) => {
+            return Err(usage(format!("API token {name} already exists"))
+                .hint("revoke it first, or choose another name"));
         }
-        ApiToken::Create { name, admin } => {
-            let role = if *admin { Role::Admin } else { Role::Read };
-            let (id, mut random) = (TokenId { role, name: name.clone() }, [0; 32]);
+        ApiToken::Create(args @ TokenCreate { expires: None, .. })
+            if args.projects.is_empty()
+                && args.grant.is_empty()
+                && role(args) != TokenRole::Deploy =>
+        {
+            let kind = if role(args) == TokenRole::Admin { Kind::Admin } else { Kind::Read };
+            let (id, mut random) = (TokenId { kind, name: args.name.clone() }, [0; 32]);
             SysRng.try_fill_bytes(&mut random).map_err(|it| ApiError::internal(it.to_string()))?;
-            let (secret, token) = id.secret().zip(id.token(&random)).ok_or_else(|| {
-                let text = format!("a token's name has at most {} characters", TokenId::MAX_NAME);
-                ApiError::new(ErrorCode::Usage, text)
+            let (name, token) = id.secret().zip(id.token(&random, None)).ok_or_else(|| {
+                usage(format!("a token's name has at most {} characters", TokenId::MAX_NAME))
             })?;
             let value = SecretValue::new(hash(&token).as_bytes().to_vec());
-            client.secret(&SecretRequest::Set { name: secret.clone(), value }).await?;
-            all = vec![Entry { token: Some(token), ..entry(id, secret) }];
+            client.secret(&SecretRequest::Set { name, value }).await?;
+            let mut created = status(id);
+            created.token = Some(token);
+            return Ok(vec![created]);
         }
         ApiToken::Revoke { name } => {
-            all.retain(|it| it.name == *name);
+            all.retain(|id| id.name == *name);
             if all.is_empty() {
                 return Err(ApiError::not_found(format!("there is no API token {name}"))
                     .hint("'flocker api-token ls' lists them"));
             }
-            for token in &all {
-                client.secret(&SecretRequest::Remove { name: token.secret.clone() }).await?;
+            for name in all.iter().filter_map(TokenId::secret) {
+                client.secret(&SecretRequest::Remove { name }).await?;
             }
         }
+        _ => return Err(too_old()),
     }
-    Ok(all)
+    Ok(all.into_iter().map(status).collect())
 }

@@ -24,7 +24,7 @@ pub(crate) async fn run(context: &Context, command: Config) -> Result<(), Ended>
     // One host is asked even if its agent is down: the file may be the reason.
     let session = match &nodes.hosts[..] {
         [host] => Session::open(host, Prompts::Allowed).await?.into(),
-        _ => nodes.connect().await?.session,
+        _ => std::sync::Arc::clone(nodes.connect().await?.ssh()?),
     };
     let format = if context.json() { "--output=json" } else { "--output=table" };
     let words = ["flocker", "config", "show", "--local", format];

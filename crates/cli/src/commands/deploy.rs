@@ -10,6 +10,7 @@ pub(super) mod pull;
 pub(crate) mod run;
 mod selection;
 mod takeover;
+mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +22,7 @@ use flocker_api::{
     ReleaseReply, ServiceReply, ServiceRequest, ServiceStatus,
 };
 use flocker_base::Name;
+use flocker_base::clock::millis;
 use flocker_manifest as manifest;
 use flocker_manifest::Deployment;
 use flocker_manifest::loader::{self, Build, Diagnostic, LoadError, Loaded, Options, Severity};
@@ -195,7 +197,8 @@ async fn deploy_project(context: &Context, args: &Deploy, prepared: Prepared) ->
     }
     compose::warn_of_stopped(context, reply.services.values().cloned().collect()).await;
     let waiting = async {
-        let ready = until_ready(context, reply.services.into_values().collect()).await?;
+        let services: Vec<Name> = reply.services.into_values().collect();
+        let ready = until_ready(context, services.clone()).await?;
         // Another release may have come before the wait began.
         let names = context.names().await?.projects;
         if release.is_some()
@@ -203,7 +206,8 @@ async fn deploy_project(context: &Context, args: &Deploy, prepared: Prepared) ->
         {
             return Err(flocker_protocol::releases::replaced(&project).into());
         }
-        show_changed(context, ready)
+        show_changed(context, ready)?;
+        show_urls(context, &services).await
     };
     match (args.wait, is_takeover) {
         (false, _) => Ok(()),
@@ -218,12 +222,32 @@ async fn submit(
     args: &Deploy,
     prepared: Prepared,
 ) -> Result<(ReleaseReply, bool), Ended> {
+    let positions = prepared.details.positions.clone();
     let Assembled { request, directory, takeover } =
         Box::pin(assemble(context, args, prepared)).await?;
     let Some((options, local)) = takeover else {
-        return Ok((send(context, &request, directory).await?, false));
+        let sent = send(context, &request, directory).await;
+        return Ok((sent.map_err(|error| located(context, &positions, error))?, false));
     };
     Ok((Box::pin(takeover::deploy(context, options, request, directory, local)).await?, true))
+}
+
+/// The refusal of a token has a line for each key. This adds where the key is written.
+fn located(context: &Context, positions: &loader::Positions, error: ApiError) -> ApiError {
+    if error.code != ErrorCode::NotPermitted {
+        return error;
+    }
+    let locate = |line: &str| {
+        let key = line.split_once(": ").map(|(key, _)| key).filter(|key| !key.contains(' '));
+        key.and_then(|key| positions.find(key))
+            .map_or_else(|| line.to_owned(), |at| format!("{at}: {line}"))
+    };
+    let mut lines: Vec<String> = error.message.lines().map(locate).collect();
+    if !context.json() {
+        let earlier = lines.drain(..lines.len().saturating_sub(1));
+        earlier.for_each(|line| output::note(&format!("error: {}", clean(&line))));
+    }
+    ApiError { message: lines.join("\n"), ..error }
 }
 
 /// A request whose files and images the agent has.
@@ -243,7 +267,8 @@ async fn assemble(
     let client = context.client(CHANGING);
     super::routes::check_agent(context, &project.deployment).await?;
     let options = takeover::options(args, details.self_named);
-    let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await?;
+    let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await;
+    let found = found.map_err(|error| located(context, &details.positions, error))?;
     flocker_protocol::compose::allow_creation(&mut project, &found.blank);
     if is_partial {
         check_partial(context, args, (&project, &directory), found.is_found).await?;
@@ -254,15 +279,15 @@ async fn assemble(
     let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
     let local = unless_interrupted(sent, NOTHING_CHANGED).await?;
     if !args.build {
-        let pulled = pull::before_build(context, &project.deployment, &details.prebuilt, args.plan);
+        let pulled = pull::before_build(context, &project, &details.prebuilt, args.plan);
         let available = unless_interrupted(Box::pin(pulled), NOTHING_CHANGED).await?;
         builds.retain(|build| !available.contains(&build.tag));
     }
-    let sent = local_images::send(context, &project.deployment, &builds, args.plan);
+    let sent = local_images::send(context, &mut project, &builds, args.plan);
     unless_interrupted(Box::pin(sent), NOTHING_CHANGED).await?;
     for image in &builds {
-        let id =
-            unless_interrupted(build::image_id(context, image, args.plan), NOTHING_CHANGED).await?;
+        let built = Box::pin(build::image_id(context, &project.name, image, args.plan));
+        let id = unless_interrupted(built, NOTHING_CHANGED).await?;
         for service in &mut project.deployment.services {
             if let (EngineKind::Container(container), Some(id)) = (&mut service.engine, &id)
                 && container.image == image.tag
@@ -274,7 +299,7 @@ async fn assemble(
             output::note(&format!("note: the image {} would be built", clean(&image.tag)));
         }
     }
-    let request = request(args, project).await?;
+    let request = request(context, args, project).await?;
     let takeover = (found.is_found || !local.is_empty()).then_some((options, local));
     Ok(Assembled { request, directory: directory.to_string_lossy().into_owned(), takeover })
 }
@@ -321,8 +346,15 @@ async fn send(
     }
 }
 
-async fn request(args: &Deploy, project: Project) -> Result<ProjectRequest, ApiError> {
-    let logins = if args.plan { BTreeMap::new() } else { logins::read(&project.deployment).await };
+async fn request(
+    context: &Context,
+    args: &Deploy,
+    project: Project,
+) -> Result<ProjectRequest, ApiError> {
+    // They also decide which images a token may use.
+    let needs_logins = !args.plan || context.uses_https();
+    let logins =
+        if needs_logins { logins::read(&project.deployment).await } else { BTreeMap::new() };
     if args.keep_login && logins.is_empty() {
         let text = "there is no Docker login for the registries of these images";
         return Err(ApiError::new(ErrorCode::Usage, text).hint("run 'docker login' first"));
@@ -377,6 +409,20 @@ async fn deploy_version1(
     bring(context, places).await
 }
 
+/// Only a terminal gets them, so the output of scripts stays as it is.
+async fn show_urls(context: &Context, services: &[Name]) -> Result<(), Ended> {
+    if context.json() || context.quiet() || !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        return Ok(());
+    }
+    // The deployment has succeeded, whatever becomes of this call.
+    let Ok(mut report) = context.client(READING).status_report().await else { return Ok(()) };
+    super::https::secure_urls(context, &mut report.status.routes).await;
+    let urls = crate::render::urls(&report, services).into_iter();
+    output::result(&String::from_iter(
+        urls.map(|(service, url)| format!("{service} is at {url}\n")),
+    ))
+}
+
 async fn wait(context: &Context, services: Vec<Name>) -> Result<(), Ended> {
     show_changed(context, until_ready(context, services).await?)
 }
@@ -386,10 +432,22 @@ pub(crate) async fn until_ready(
     services: Vec<Name>,
 ) -> Result<ServiceReply, ApiError> {
     let within = context.timeout().unwrap_or(WAITING);
-    let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-    let client = context.client_with(within.saturating_add(ANSWER));
-    let request = ServiceRequest::Await { services, within_ms };
-    unless_interrupted(client.service(&request, context.steps()), MAY_GO_ON).await
+    let began = tokio::time::Instant::now();
+    let waiting = async {
+        let mut left = within;
+        loop {
+            let (used, client) =
+                (context.remote(), context.client_with(left.saturating_add(ANSWER)));
+            let request =
+                ServiceRequest::Await { services: services.clone(), within_ms: millis(left) };
+            match client.service(&request, context.steps()).await {
+                Err(error) if !left.is_zero() => context.fail_over(used, error).await?,
+                outcome => return outcome,
+            }
+            left = within.saturating_sub(began.elapsed());
+        }
+    };
+    unless_interrupted(Box::pin(waiting), MAY_GO_ON).await
 }
 
 /// The nodes on which services with volumes are to be, each given by its name or address.

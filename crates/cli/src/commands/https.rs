@@ -290,6 +290,19 @@ fn text(status: &HttpsStatus, provider: Option<&str>) -> String {
     text
 }
 
+/// Gives the routes whose host has an automatic certificate the URL that a browser ends up at. They stay as they are if
+/// the certificates cannot be read, as with a deploy token.
+pub(super) async fn secure_urls(context: &Context, routes: &mut [RouteStatus]) {
+    let Ok(https) = context.client(READING).https(&HttpsRequest::Status).await else { return };
+    for RouteStatus { route, .. } in routes {
+        let Some(rest) = route.strip_prefix("http://") else { continue };
+        let host = rest.split('/').next();
+        if https.hosts.iter().any(|own| own.expires.is_some() && Some(own.host.as_str()) == host) {
+            *route = format!("https://{rest}");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

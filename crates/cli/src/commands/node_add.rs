@@ -144,7 +144,7 @@ async fn cluster(context: &Context, args: &NodeAdd) -> Result<Cluster, ApiError>
     };
     if let Target::Remote(nodes) = target {
         let remote = nodes.connect().await?;
-        let client = remote::client(&remote.session, CHANGING);
+        let client = remote.client(CHANGING);
         return Ok(Cluster { context: nodes.context, existing: Some((remote.cluster, client)) });
     }
     let client = context.client(CHANGING);

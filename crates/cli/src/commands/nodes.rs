@@ -13,8 +13,8 @@ use super::{
 };
 use crate::args::{Node, NodeLabel, NodeRm, Token, TokenCreate, TokenRevoke};
 use crate::output::{self, Ended};
+use crate::remote::Remote;
 use crate::remote::contexts::Contexts;
-use crate::remote::{self, Remote};
 
 pub(crate) async fn token(context: &Context, args: &Token) -> Result<(), Ended> {
     match args {
@@ -191,13 +191,12 @@ async fn remove_through_another(
     request: &api::NodeRemove,
 ) -> Result<api::NodeRemoved, ApiError> {
     let mut others = used.nodes.clone();
-    others.hosts.retain(|host| host != used.session.host());
-    let removed =
-        remote::client(&others.connect().await?.session, CHANGING).remove_node(request).await?;
+    others.hosts.retain(|host| host != used.host());
+    let removed = others.connect().await?.client(CHANGING).remove_node(request).await?;
     // If this fails, commands still pass over the removed node.
     drop(Contexts::update(|all| {
         if let Some(entry) = others.context.and_then(|name| all.contexts.get_mut(&name)) {
-            entry.hosts.retain(|host| host != used.session.host());
+            entry.hosts.retain(|host| host != used.host());
         }
         Ok(())
     }));

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 
 mod copy;
 pub(crate) mod lifecycle;
-mod lists;
+pub(crate) mod lists;
 pub(crate) mod one_off;
 pub(crate) mod session;
 pub(crate) mod sync;

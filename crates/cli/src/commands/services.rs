@@ -159,37 +159,65 @@ pub(super) async fn print_log(
         None => Some(DEFAULT_TAIL),
     };
     let cut = format!("note: these are the last {DEFAULT_TAIL} lines of {service}; see --tail all");
-    let mut count = 0;
-    let query = LogQuery { tail, since: lines.since, follow: lines.follow };
-    let prefix = width.map(|width| (service.clone(), width));
-    let opening = async {
-        if lines.timestamps {
-            return session::open(context, &Request::Log { service, node, query }).await;
-        }
-        let request = AttachRequest { service, node, to: AttachTo::Log(query) };
-        Ok(Box::new(context.client(READING).attach(&request).await?) as Box<dyn Duplex>)
-    };
-    let mut stream = unless_interrupted(opening, NOTHING_CHANGED).await?;
+    let mut query = LogQuery { tail, since: lines.since, follow: lines.follow };
     let mut printer = Printer {
         json: context.json(),
         terminal: io::stdout().is_terminal().then(Harmless::default),
-        prefix,
+        prefix: width.map(|width| (service.clone(), width)),
         line: Vec::new(),
     };
+    let mut heard = None;
     loop {
-        let hearing = async { hear::<Said>(&mut stream).await.map_err(|e| broken(&e)) };
-        match unless_interrupted(hearing, NOTHING_CHANGED).await? {
-            Some(Said::Out(bytes) | Said::Err(bytes)) => {
-                count += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
-                printer.print(&bytes)?;
+        let used = context.remote();
+        let (service, node) = (service.clone(), node.clone());
+        let opening = async {
+            if lines.timestamps {
+                return session::open(context, &Request::Log { service, node, query }).await;
             }
-            Some(Said::Note(text)) => output::note(&clean(&text)),
-            Some(Said::Ended(_)) => {
+            let request = AttachRequest { service, node, to: AttachTo::Log(query) };
+            Ok(Box::new(context.client(READING).attach(&request).await?) as Box<dyn Duplex>)
+        };
+        let printing = async {
+            let stream = unless_interrupted(opening, NOTHING_CHANGED).await?;
+            print_stream(stream, &mut printer, &mut heard).await
+        };
+        match printing.await {
+            Ok(count) => {
                 if lines.tail.is_none() && count >= DEFAULT_TAIL && !context.json() {
                     output::note(&cut);
                 }
                 return printer.end();
             }
+            Err(Ended::Failed(error)) if lines.follow => {
+                unless_interrupted(context.fail_over(used, error), NOTHING_CHANGED).await?;
+                query = heard.map_or(query, |at| LogQuery {
+                    tail: None,
+                    since: Some(at.elapsed()),
+                    follow: true,
+                });
+            }
+            Err(other) => return Err(other),
+        }
+    }
+}
+
+/// Returns the number of lines. `heard` becomes the time of the last output.
+async fn print_stream(
+    mut stream: Box<dyn Duplex>,
+    printer: &mut Printer,
+    heard: &mut Option<tokio::time::Instant>,
+) -> Result<u64, Ended> {
+    let mut count = 0;
+    loop {
+        let hearing = async { hear::<Said>(&mut stream).await.map_err(|e| broken(&e)) };
+        match unless_interrupted(hearing, NOTHING_CHANGED).await? {
+            Some(Said::Out(bytes) | Said::Err(bytes)) => {
+                *heard = Some(tokio::time::Instant::now());
+                count += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
+                printer.print(&bytes)?;
+            }
+            Some(Said::Note(text)) => output::note(&clean(&text)),
+            Some(Said::Ended(_)) => return Ok(count),
             Some(Said::Failed(text)) => return Err(Said::error_of(&text).into()),
             None => return Err(gone().into()),
         }

@@ -383,7 +383,7 @@ async fn restore(context: &Context, args: SnapshotRestore) -> Result<(), Ended> 
         return change(context, request(to)).await;
     };
     let write = async |into| ask(context, request(Some(into)), MAY_GO_ON).await;
-    let fetched = Box::pin(remote::files::fetch(&remote.session, &to, write)).await?;
+    let fetched = Box::pin(remote::files::fetch(remote.ssh()?, &to, write)).await?;
     let (VolumeReply::Changed(mut done), there) = fetched else { return Err(nonsense()) };
     done.text = done.text.replace(&*there.to_string_lossy(), &to.to_string_lossy());
     show_changed(context, done)

@@ -1,4 +1,4 @@
-//! `flocker status`. A terminal gets a summary if the whole would not fit; a pipe always gets the whole.
+//! `flocker status`. A terminal gets an overview, or a summary if that would not fit. A pipe always gets the whole.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -94,18 +94,23 @@ async fn show(
     // One line is for the prompt.
     let rows = size.and_then(|size| usize::from(size.ws_row).checked_sub(1));
     let (style, is_filtered) = (context.style(), args.node.is_some() || args.region.is_some());
-    let mut backups = context.client(READING).backups().await.unwrap_or_default();
-    backups.repositories.retain(|row| {
-        row.volume
-            .as_ref()
-            .is_none_or(|name| report.status.volumes.iter().any(|volume| volume.name == *name))
-    });
-    let whole = render::status_with(&report, &render::backups::section(&backups, &style), &style);
-    let is_too_long = rows.is_some_and(|rows| whole.lines().count() > rows);
-    let text = if args.summary || (is_too_long && !args.all && !is_filtered && !style.wide) {
-        render::summary_of(&report, &style, rows.unwrap_or(DEFAULT_ROWS))
+    let backups = context.client(READING).backups().await.ok();
+    let summary = |report| render::summary_of(report, &style, rows.unwrap_or(DEFAULT_ROWS));
+    let text = if args.summary {
+        summary(&report)
+    } else if size.is_some() && !args.all && !is_filtered && !style.wide {
+        super::https::secure_urls(context, &mut report.status.routes).await;
+        let overview = render::overview(&report, backups.as_ref(), &style);
+        if rows.is_some_and(|rows| overview.lines().count() > rows) {
+            summary(&report)
+        } else {
+            overview
+        }
     } else {
-        whole
+        let mut backups = backups.unwrap_or_default();
+        let is_shown = |name| report.status.volumes.iter().any(|volume| volume.name == name);
+        backups.repositories.retain(|row| row.volume.clone().is_none_or(is_shown));
+        render::status_with(&report, &render::backups::section(&backups, &style), &style)
     };
     output::result(&format!("{before}{text}"))
 }

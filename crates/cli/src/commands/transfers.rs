@@ -83,7 +83,9 @@ async fn exchange(
     };
     // The agent undoes nothing of these, so Ctrl-C ends the command at once, with this hint.
     let hint = match request {
-        Request::Inspect { .. } | Request::PlanServiceRollback(..) => Some(NOTHING_CHANGED),
+        Request::Inspect { .. }
+        | Request::PlanServiceRollback(..)
+        | Request::Backup(BackupRequest::List(..)) => Some(NOTHING_CHANGED),
         Request::Rollback(..) | Request::RestorePoint(..) => Some(MAY_GO_ON),
         _ => None,
     };
@@ -353,7 +355,7 @@ async fn export_on_node(
         done
     };
     let Some(remote) = context.remote() else { return write(into).await };
-    let (exported, _) = Box::pin(remote::files::fetch(&remote.session, &into, write)).await?;
+    let (exported, _) = Box::pin(remote::files::fetch(remote.ssh()?, &into, write)).await?;
     Ok(Exported { into, ..exported })
 }
 

@@ -272,11 +272,12 @@ async fn down(project: &Project<'_>, args: &Down) -> Result<(), Ended> {
         images.extend(own.iter().map(|name| files.image(name)));
     } else {
         let built = format!("{}-", project.written_name());
-        images.extend(chosen.iter().filter_map(|name| all.get(name)?.image.clone()));
+        let deployed = chosen.iter().filter_map(|name| all.get(name)?.image.as_deref());
+        images.extend(deployed.map(|image| flocker_protocol::image::public_name(image).to_owned()));
         images.retain(|image| which == "all" || image.starts_with(&built));
     }
     for image in images {
-        if let Err(error) = untag(context, &image).await {
+        if let Err(error) = untag(context, &project.name, &image).await {
             warn(&format!("image {image} is kept: {}", error.message));
         }
     }

@@ -141,17 +141,31 @@ pub(super) async fn follow(
     layout: &Layout,
     has_ended: &dyn Fn(&[Replica<'_>]) -> bool,
 ) -> Result<(), Ended> {
-    let (began, is_active) = (layout.since.unwrap_or_else(Began::now), Cell::new(false));
+    let (mut began, is_active) = (layout.since.unwrap_or_else(Began::now), Cell::new(false));
     let (mut streams, mut known, mut exited) =
         (FuturesUnordered::new(), BTreeSet::new(), BTreeSet::new());
     let (mut is_first, mut last_intervals) = (layout.since.is_none(), 0);
+    let (context, mut surveyed) = (&project.compose.context, began);
     loop {
-        let mut found = project.survey_uninterrupted(false).await?;
         let is_new =
             |source: &Source| source.instance.as_ref().is_some_and(|own| !known.contains(own));
-        if sources(project, &project.replicas(&found, services), layout).iter().any(is_new) {
-            found = project.survey_uninterrupted(true).await?;
-        }
+        let surveying = async {
+            let found = project.survey_uninterrupted(false).await?;
+            let has_new =
+                sources(project, &project.replicas(&found, services), layout).iter().any(is_new);
+            if has_new { project.survey_uninterrupted(true).await } else { Ok(found) }
+        };
+        let used = context.remote();
+        let found = match surveying.await {
+            Ok(found) => found,
+            Err(error) => {
+                context.fail_over(used, error).await?;
+                // The streams came through the node that is lost.
+                (streams, known, began) = (FuturesUnordered::new(), BTreeSet::new(), surveyed);
+                continue;
+            }
+        };
+        surveyed = Began::now();
         let replicas = project.replicas(&found, services);
         let is_over = has_ended(&replicas);
         for source in sources(project, &replicas, layout) {

@@ -207,7 +207,8 @@ async fn prepare(
     let request = Request::Define(Box::new(define), reply);
     let defined = loop {
         let asking = answer(session::open(context, &request).await?, reply);
-        match unless_interrupted(asking, NOTHING_CHANGED).await? {
+        let asked = unless_interrupted(asking, NOTHING_CHANGED).await;
+        match asked.map_err(|error| file.locate(context, error))? {
             Some(defined) => break defined,
             None => compose.note(&format!(" Service {service} Pulling")),
         }

@@ -121,15 +121,3 @@ pub(crate) fn ui() -> String {
         &[NoAgent, AddressInUse],
     )
 }
-
-pub(crate) fn api_token_create() -> String {
-    page(&[("For a dashboard:", "flocker api-token create dashboard")], &[NoAgent])
-}
-
-pub(crate) fn api_token_ls() -> String {
-    page(&[("Names and roles:", "flocker api-token ls")], &[NoAgent])
-}
-
-pub(crate) fn api_token_revoke() -> String {
-    page(&[("On all nodes:", "flocker api-token revoke dashboard")], &[NoAgent, NotFound])
-}

@@ -7,7 +7,7 @@ use flocker_api::ErrorCode::{
 use super::page;
 
 pub(crate) const VOLUME_IMPORT: &str = "\
-Replaces a volume's files with those of a directory, an uncompressed tar archive or a Docker \
+Replaces a volume's files with those of a directory, a tar archive or a Docker \
 volume. Owners, modes, times, links, holes, devices, extended attributes and access control lists \
 are kept. The source is only read.
 

@@ -4,9 +4,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use flocker_api::ApiError;
-use tokio::net::UnixListener;
-use tokio::task::JoinSet;
+use flocker_api::{ApiError, Duplex};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::{UnixListener, UnixStream};
 
 use super::ssh::Session;
 
@@ -19,25 +20,34 @@ pub(crate) async fn with_socket<T>(
     session: &Arc<Session>,
     work: impl AsyncFnOnce(&Path) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    let failed = |error: io::Error| ApiError::internal(format!("cannot forward Docker: {error}"));
     let path = session.socket_path("docker.sock");
     // An earlier build may have left it.
     drop(std::fs::remove_file(&path));
-    let listener = UnixListener::bind(&path).map_err(failed)?;
-    let (mut work, mut connections) = (Box::pin(work(&path)), JoinSet::new());
+    forward(&path, async || session.dial_stdio(&["--docker"]).await, work).await
+}
+
+/// Runs `work` with a socket at this path. Each of its connections leads to one that `dial` opens.
+pub(crate) async fn forward<T, S: Duplex>(
+    path: &Path,
+    dial: impl AsyncFn() -> Result<S, ApiError>,
+    work: impl AsyncFnOnce(&Path) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let failed = |error: io::Error| ApiError::internal(format!("cannot forward Docker: {error}"));
+    let listener = UnixListener::bind(path).map_err(failed)?;
+    let (mut work, mut connections) = (Box::pin(work(path)), FuturesUnordered::new());
+    let carry = async |mut near: UnixStream| {
+        let mut far = dial().await?;
+        // `docker` reports a connection that breaks.
+        drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
+        Ok::<(), ApiError>(())
+    };
     loop {
         tokio::select! {
             outcome = &mut work => return outcome,
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => {
-                let (mut near, session) = (accepted.map_err(failed)?.0, Arc::clone(session));
-                connections.spawn(async move {
-                    let mut far = session.dial_stdio(&["--docker"]).await?;
-                    // `docker` reports a connection that breaks.
-                    drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
-                    Ok::<(), ApiError>(())
-                });
+                connections.push(carry(accepted.map_err(failed)?.0));
             }
-            Some(Ok(ended)) = connections.join_next() => ended?,
+            Some(ended) = connections.next() => ended?,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The address of a machine: `ssh://[USER@]HOST[:PORT][/SOCKET]`. No part of it can be read as an
-//! option of `ssh`, or as syntax by the shell of a `ProxyCommand`.
+//! The address of a machine: `ssh://[USER@]HOST[:PORT][/SOCKET]` or `https://HOST[:PORT]`. No part of it can be
+//! read as an option of `ssh`, or as syntax by the shell of a `ProxyCommand`.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 /// The longest address, in bytes.
 const MAX_LEN: usize = 512;
 
-/// A machine that is reached by SSH.
+/// A machine that is reached by SSH, or whose agent is reached by HTTPS.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Host {
+    is_https: bool,
     user: Option<String>,
     /// A name, an alias of the user's SSH configuration, or an IP address without brackets.
     name: String,
@@ -24,6 +25,11 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The port of its HTTPS listener, unless it is reached by SSH.
+    pub(crate) fn https_port(&self) -> Option<u16> {
+        self.is_https.then(|| self.port.unwrap_or(flocker_api::access::DEFAULT_PORT))
     }
 
     /// The agent's socket on that machine, if it is not the default one.
@@ -56,11 +62,16 @@ impl FromStr for Host {
         if text.len() > MAX_LEN || text.contains(char::is_control) {
             return Err(format!("an address must have at most {MAX_LEN} printable characters"));
         }
-        let rest = text.strip_prefix("ssh://").unwrap_or(text);
+        let https = text.strip_prefix("https://");
+        let rest = https.or_else(|| text.strip_prefix("ssh://")).unwrap_or(text);
         if rest.contains("://") {
-            return Err("only SSH is supported: use ssh://[USER@]HOST[:PORT]".to_owned());
+            return Err("only SSH and HTTPS are supported".to_owned());
         }
         let (authority, socket) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let is_https = https.is_some();
+        if is_https && (socket.len() > 1 || authority.contains('@')) {
+            return Err("an HTTPS address has no user and no path".to_owned());
+        }
         let (user, address) = match authority.split_once('@') {
             Some((user, address)) => (Some(word(user, "user name")?), address),
             None => (None, authority),
@@ -79,13 +90,19 @@ impl FromStr for Host {
             Some(Ok(port @ 1..)) => Some(port),
             _ => return Err("the port must be a number from 1 to 65535".to_owned()),
         };
-        Ok(Self { user, name, port, socket: (socket.len() > 1).then(|| socket.to_owned()) })
+        Ok(Self {
+            is_https,
+            user,
+            name,
+            port,
+            socket: (socket.len() > 1).then(|| socket.to_owned()),
+        })
     }
 }
 
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ssh://")?;
+        f.write_str(if self.is_https { "https://" } else { "ssh://" })?;
         if let Some(user) = &self.user {
             write!(f, "{user}@")?;
         }
@@ -134,11 +151,39 @@ mod tests {
     }
 
     #[test]
+    fn an_https_address_has_the_apis_port_by_default() {
+        for (text, port) in
+            [("https://a/", Some(4525)), ("https://[::1]:1", Some(1)), ("a:1", None)]
+        {
+            assert_eq!(text.parse::<Host>().expect(text).https_port(), port);
+        }
+    }
+
+    #[test]
     fn options_and_shell_syntax_are_refused() {
         let long = "a".repeat(MAX_LEN + 1);
         for text in [
-            "", "ssh://", "-V", "-v@a", "a@-v", "a b", "a;b", "$(a)@b", "a@b@c", "u:pw@a", "a:0",
-            "a:", "a:x", "[a]", "[::1]x", "tcp://a", "a/\n", &long,
+            "",
+            "ssh://",
+            "-V",
+            "-v@a",
+            "a@-v",
+            "a b",
+            "a;b",
+            "$(a)@b",
+            "a@b@c",
+            "u:pw@a",
+            "a:0",
+            "a:",
+            "a:x",
+            "[a]",
+            "[::1]x",
+            "tcp://a",
+            "a/\n",
+            "http://a",
+            "https://u@a",
+            "https://a/v1",
+            &long,
         ] {
             assert!(text.parse::<Host>().is_err(), "{text:?}");
         }

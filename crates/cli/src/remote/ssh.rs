@@ -103,6 +103,9 @@ fn private_directory() -> io::Result<TempDir> {
 impl Session {
     /// Logs in.
     pub(crate) async fn open(host: &Host, prompts: Prompts) -> Result<Self, ApiError> {
+        if host.https_port().is_some() {
+            return Err(super::needs_ssh(host));
+        }
         let directory = private_directory().map_err(|error| {
             ApiError::internal(format!("cannot create a temporary directory: {error}"))
         })?;

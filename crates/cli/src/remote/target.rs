@@ -2,7 +2,7 @@
 
 use flocker_api::{ApiError, ErrorCode};
 
-use super::contexts::{Contexts, LOCAL};
+use super::contexts::{Contexts, LOCAL, MAX_HOSTS};
 use super::{Host, Nodes};
 
 /// What either the flags or the environment say.
@@ -59,11 +59,19 @@ pub(crate) fn choose(
             .hint("use only one of them"));
     }
     if let Some(text) = &choice.host {
-        let host: Host = text.parse().map_err(|why| {
-            ApiError::new(ErrorCode::Usage, format!("invalid host: {why}"))
-                .hint("use ssh://[USER@]HOST[:PORT]")
+        let hosts = text.split(',').map(|one| one.trim().parse()).collect::<Result<Vec<Host>, _>>();
+        let hosts = hosts.map_err(|why| {
+            ApiError::new(ErrorCode::Usage, format!("invalid host: {why}")).hint(
+                "use ssh://[USER@]HOST[:PORT] or https://HOST[:PORT], and commas between several",
+            )
         })?;
-        return Ok(Target::Remote(Nodes { context: None, hosts: vec![host], cluster: None }));
+        if hosts.len() > MAX_HOSTS {
+            return Err(ApiError::new(
+                ErrorCode::Usage,
+                format!("at most {MAX_HOSTS} hosts can be listed"),
+            ));
+        }
+        return Ok(Target::Remote(Nodes { context: None, hosts, cluster: None }));
     }
     if choice.socket || choice.context.as_deref() == Some(LOCAL) {
         return Ok(Target::Local);

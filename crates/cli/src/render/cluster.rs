@@ -148,12 +148,12 @@ fn volumes(text: &mut String, report: &StatusReport, style: &Style) {
     }
     let _ = writeln!(text, "\n{}", style.heading("Volumes"));
     for volume in &status.volumes {
-        volume_block(text, volume, report.is_redundant(volume), style);
+        volume_block(text, volume, report, style);
     }
 }
 
-fn volume_block(text: &mut String, volume: &VolumeStatus, is_redundant: bool, style: &Style) {
-    let (mark, state) = of_volume(volume.state, is_redundant);
+fn volume_block(text: &mut String, volume: &VolumeStatus, report: &StatusReport, style: &Style) {
+    let (mark, state) = of_volume(volume.state, report.is_redundant(volume));
     let _ = write!(
         text,
         "  {} {}  {state}, master {}, epoch {}",
@@ -177,6 +177,9 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, is_redundant: bool, st
         } else {
             of_replica_in(volume, replica)
         };
+        let is_down = mark == Mark::Good && values::is_down(&report.status, &replica.node);
+        let (mark, lag) =
+            if is_down { (Mark::Down, format!("{lag}, node down")) } else { (mark, lag) };
         table.add_row(vec![
             format!("{} {}", style.mark(mark), replica.node),
             lag,
@@ -231,7 +234,7 @@ fn services(text: &mut String, status: &Status, style: &Style) {
 }
 
 /// The nodes with instances that serve, and how many each has.
-fn places(instances: &[InstanceStatus]) -> String {
+pub(super) fn places(instances: &[InstanceStatus]) -> String {
     let mut nodes: BTreeMap<&str, usize> = BTreeMap::new();
     for instance in instances.iter().filter(|i| i.state == ServiceState::Running) {
         *nodes.entry(instance.node.as_str()).or_default() += 1;
@@ -294,7 +297,7 @@ fn trash(text: &mut String, status: &Status, style: &Style) {
     }
 }
 
-fn operations(text: &mut String, status: &Status, style: &Style) {
+pub(super) fn operations(text: &mut String, status: &Status, style: &Style) {
     if status.operations.is_empty() {
         return;
     }
@@ -311,7 +314,7 @@ fn operations(text: &mut String, status: &Status, style: &Style) {
 }
 
 /// What to do next: for a mesh that has not begun, how to begin.
-fn next(text: &mut String, status: &Status) {
+pub(super) fn next(text: &mut String, status: &Status) {
     let first = status.attention.iter().find_map(|item| item.command.as_deref());
     let line = if let Some(command) = first {
         values::clean(command)

@@ -457,3 +457,55 @@ fn ps_and_routes_name_the_primary() {
     let shown = projects::ps(&report.status.services, &inventory, &Style::default());
     assert_eq!(shown.matches(", primary").count(), 1, "{shown}");
 }
+
+#[test]
+fn the_overview_has_the_problems_and_then_a_line_for_each_service() {
+    let expected = "\
+Problems
+  ◐ warning: us-1 has not been heard of for 12 s
+      → flocker status
+
+2 of 3 nodes are live.
+
+SERVICE  STATE      NODE  URL                REPLICAS       BACKUP
+tally    ● running  eu-1  http://tally.demo  ◐ 1 of 2 down  off
+
+Operations
+  move tally to eu-2: pre-copy, for 1 min 1 s
+
+Nodes, volumes and routes: flocker status --all
+";
+    let backups = flocker_api::BackupStatus::default();
+    assert_eq!(overview(&mesh().into(), Some(&backups), &Style::default()), expected);
+}
+
+#[test]
+fn five_healthy_services_fit_in_twenty_lines() {
+    let mut mesh = Status { attention: Vec::new(), operations: Vec::new(), ..mesh() };
+    mesh.nodes.truncate(2);
+    mesh.volumes[0].replicas.truncate(2);
+    mesh.volumes[0].replicas[1].lag_ms = Some(4_000);
+    mesh.services = vec![mesh.services[0].clone(); 5];
+    let shown = overview(&mesh.into(), None, &Style::default());
+    assert!(shown.starts_with("No problems. 2 of 2 nodes are live.\n"), "{shown}");
+    assert_eq!(shown.matches("● 4.0 s behind  ? unknown").count(), 5, "{shown}");
+    assert!(shown.lines().count() <= 20, "{shown}");
+}
+
+#[test]
+fn a_replica_on_a_dead_node_is_not_green() {
+    let mut mesh = mesh();
+    mesh.nodes[1].liveness = Liveness::Suspected;
+    let shown = status(&mesh, &Style::default());
+    assert!(shown.contains("○ eu-2  current, node down"), "{shown}");
+}
+
+#[test]
+fn a_published_port_is_shown_with_the_address_of_a_node() {
+    let mut mesh = mesh();
+    let route = |text: &str| RouteStatus { route: text.to_owned(), ..mesh.routes[0].clone() };
+    mesh.routes = ["tcp://:5432", "tcp://:80", "http://a.test"].map(route).into();
+    let found =
+        Vec::from_iter(urls(&mesh.into(), &[name("tally")]).into_iter().map(|(_, url)| url));
+    assert_eq!(found, ["http://a.test", "http://127.0.0.1", "tcp://127.0.0.1:5432"]);
+}

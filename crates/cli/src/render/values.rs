@@ -3,8 +3,10 @@
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
-use flocker_api::{Liveness, ReplicaStatus, ServiceState, Severity, VolumeState, VolumeStatus};
-use flocker_base::WallTime;
+use flocker_api::{
+    Liveness, ReplicaStatus, ServiceState, Severity, Status, VolumeState, VolumeStatus,
+};
+use flocker_base::{Name, WallTime};
 use flocker_manifest::policy::NEVER_MS;
 use flocker_protocol::style::Mark;
 
@@ -67,6 +69,12 @@ pub(crate) fn clean(text: &str) -> String {
 /// What follows a node's state if it is cordoned or drained.
 pub(super) fn mark(availability: flocker_api::Availability) -> String {
     if availability.is_active() { String::new() } else { format!(", {availability}") }
+}
+
+/// A node that a filter has left out does not count as down.
+pub(super) fn is_down(status: &Status, node: &Name) -> bool {
+    let mut named = status.nodes.iter().filter(|it| it.name == *node).peekable();
+    named.peek().is_some() && named.all(|it| it.liveness != Liveness::Live)
 }
 
 pub(super) const fn of_liveness(liveness: Liveness) -> Mark {

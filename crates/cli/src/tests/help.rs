@@ -14,7 +14,7 @@ fn the_help_of_flocker() {
     let mut root = Cli::command().term_width(WIDTH);
     root.build();
     let overview = page(&root);
-    assert_output("help", &overview);
+    assert_output("help", &page(&crate::help::groups::apply(root.clone())));
     // A change to a global option is one diff. A command whose section differs shows it in full.
     let global = global_options(&overview);
     for command in subcommands(&root) {

@@ -333,6 +333,19 @@ impl LocalImages {
         Ok(())
     }
 
+    /// Asks an image's registry whether it serves the image to this login. It fetches nothing.
+    ///
+    /// # Errors
+    /// What Docker or the registry says.
+    pub async fn ask_registry(&self, image: &str, login: Option<Login>) -> Result<(), String> {
+        let mut client = connect(&self.0).await?;
+        if let Some(login) = login {
+            client = login.authorize(client, registry::of(image));
+        }
+        let found = client.inspect_registry_image(&with_tag(image), None).await;
+        found.map(drop).map_err(|error| words(&error))
+    }
+
     /// Has Docker fetch it from its registry.
     pub async fn pull(&self, image: &str) -> Result<(), String> {
         self.pull_for(image, None).await
@@ -375,7 +388,7 @@ impl LocalImages {
 }
 
 /// Without a tag Docker would fetch, or give, all that there are.
-fn with_tag(image: &str) -> String {
+pub(super) fn with_tag(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or_default();
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
 }

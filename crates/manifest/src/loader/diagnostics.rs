@@ -68,6 +68,12 @@ impl Log {
         (self.files.len() - 1) * LINES_PER_FILE
     }
 
+    /// The file and the line of a position.
+    pub(super) fn locate(&self, position: usize) -> (&str, usize) {
+        let file = self.files.get(position / LINES_PER_FILE).map_or("<arguments>", String::as_str);
+        (file, position % LINES_PER_FILE)
+    }
+
     pub(super) const fn errors(&self) -> usize {
         self.errors
     }
@@ -122,16 +128,15 @@ impl Log {
 
     pub(super) fn finish(mut self) -> Vec<Diagnostic> {
         if self.errors > 0 {
-            self.found.extend(self.suspects.into_iter().map(|it| (Severity::Warning, it)));
+            self.found.extend(self.suspects.drain(..).map(|it| (Severity::Warning, it)));
         }
         self.found.sort_by_key(|(_, problem)| problem.line);
         self.found.dedup();
-        let locate = |(severity, mut problem): (Severity, Problem)| {
-            let file =
-                self.files.get(problem.line / LINES_PER_FILE).map_or("<arguments>", String::as_str);
-            problem.line %= LINES_PER_FILE;
-            Diagnostic { severity, fault: problem.in_file(file) }
+        let found = std::mem::take(&mut self.found);
+        let locate = |(severity, problem): (Severity, Problem)| {
+            let (file, line) = self.locate(problem.line);
+            Diagnostic { severity, fault: Problem { line, ..problem }.in_file(file) }
         };
-        self.found.into_iter().map(locate).collect()
+        found.into_iter().map(locate).collect()
     }
 }

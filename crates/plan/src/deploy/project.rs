@@ -55,6 +55,8 @@ pub struct Mesh {
     pub projects: Vec<ProjectSpec>,
     /// A node that runs services and cannot read container options, if there is one.
     pub old_node: Option<Name>,
+    /// Whether the deployer is limited to its projects. New names then begin with the project's, and nothing is adopted.
+    pub is_confined: bool,
 }
 
 /// A project with mesh-wide names.
@@ -221,7 +223,11 @@ impl<'a> Resolver<'a> {
 
     /// Whether to adopt records of no project, if that is decided. A clone never does.
     fn adopts(&self) -> Option<bool> {
-        if self.record.cloned_from.is_some() { Some(false) } else { self.request.adopt }
+        if self.record.cloned_from.is_some() || self.mesh.is_confined {
+            Some(false)
+        } else {
+            self.request.adopt
+        }
     }
 
     fn next_history(&self, mut mounts: BTreeMap<Name, Mounts>) -> History {

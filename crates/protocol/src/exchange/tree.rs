@@ -258,6 +258,10 @@ impl Tree {
         }
         self.unfinished = Some(piece.path.clone());
         if version.kind == Kind::Link {
+            // Docker would follow it when it mounts the root.
+            if piece.path.is_empty() {
+                return Err(io::Error::other("a mount cannot be a symbolic link"));
+            }
             std::os::unix::fs::symlink(OsStr::from_bytes(&piece.bytes), &partial)?;
         } else {
             let file = self.append(&partial, piece)?;

@@ -59,6 +59,7 @@ impl Prepared {
             directory: Some(&self.directory),
             mounts: Some(&self.mounts),
             images: Some(&self.images),
+            confinement: None,
         }
     }
 
@@ -141,8 +142,12 @@ impl Coordinator {
         }
         let mut images = Box::pin(self.fetch_others(&mut request)).await?;
         images.extend(kept);
-        let Resolution { resolved, mut history, mut mounts, .. } =
-            projects::preview(&cx, request.clone(), Some(&directory), &images)?;
+        let Resolution { resolved, mut history, mut mounts, .. } = projects::preview(
+            &cx,
+            request.clone(),
+            projects::Origin::of(Some(&directory)),
+            &images,
+        )?;
         Box::pin(node_checks::survey_storage(&cx, &resolved.deployment)).await;
         Box::pin(host_paths::inspect(&cx, &resolved.deployment, Scope::ThisNode)).await;
         project_images::require(&cx, &resolved.deployment, &images).await?;

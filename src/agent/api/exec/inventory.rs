@@ -34,7 +34,7 @@ const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_DOCKER_CALLS: usize = 8;
 const MAX_NODES_ASKED: usize = 64;
 
-pub(super) async fn everywhere(
+pub(crate) async fn everywhere(
     cx: &Context,
     services: Vec<Name>,
     processes: bool,

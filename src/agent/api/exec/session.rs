@@ -19,6 +19,7 @@ use flocker_protocol::reply::Reply;
 use flocker_protocol::run::Process;
 use flocker_protocol::session::{Action, Request, broken};
 use flocker_releases::context::ReleaseContext;
+use flocker_releases::deployment::projects::Origin;
 use flocker_releases::deployment::{registry_logins, run_definition};
 use flocker_releases::isolation;
 use serde::Serialize;
@@ -44,8 +45,23 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Stream = Box<dyn Duplex>;
 
+/// Serves a peer.
 pub(crate) async fn serve(cx: &Arc<ReleaseContext>, mut stream: Stream) {
-    if let Err(error) = Box::pin(handle(cx, &mut stream)).await {
+    let result = match receive(&mut stream).await {
+        Ok(request) => Box::pin(handle(cx, request, &mut stream)).await,
+        Err(error) => Err(error),
+    };
+    close(cx, stream, result).await;
+}
+
+pub(crate) async fn receive(stream: &mut Stream) -> Result<Request, ApiError> {
+    let frame = timeout(REQUEST_TIMEOUT, flocker_quic::frame::read_frame(stream, MOST_BYTES)).await;
+    let request = serde_json::from_slice(&frame.map_err(broken)?.map_err(broken)?);
+    request.map_err(|error| broken(error).hint("compare the versions: flocker version"))
+}
+
+pub(crate) async fn close(cx: &Context, mut stream: Stream, result: Result<(), ApiError>) {
+    if let Err(error) = result {
         let error = ApiError { message: cx.with_names(&error.message), ..error };
         finish(&mut stream, &Said::failed(&error)).await;
     }
@@ -53,11 +69,17 @@ pub(crate) async fn serve(cx: &Arc<ReleaseContext>, mut stream: Stream) {
     drop(timeout(CLEANUP_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await);
 }
 
-async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), ApiError> {
-    let frame = timeout(REQUEST_TIMEOUT, flocker_quic::frame::read_frame(stream, MOST_BYTES)).await;
-    let request = serde_json::from_slice(&frame.map_err(broken)?.map_err(broken)?);
+pub(crate) async fn handle(
+    cx: &Arc<ReleaseContext>,
+    request: Request,
+    stream: &mut Stream,
+) -> Result<(), ApiError> {
     require_member(cx)?;
-    match request.map_err(|error| broken(error).hint("compare the versions: flocker version"))? {
+    match request {
+        Request::Image { image, task, reply, .. } => {
+            let found = Box::pin(super::upload::run(cx, &image, task, stream)).await?;
+            respond(stream, reply, found).await?;
+        }
         Request::Inspect { services, processes, extras, reply } => {
             respond(stream, reply, inventory::everywhere(cx, services, processes, extras).await)
                 .await?;
@@ -73,13 +95,18 @@ async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), Api
         Request::Isolation { project, lift, reply } => {
             respond(stream, reply, isolation::lift(cx, project.as_ref(), lift).await?).await?;
         }
-        Request::Pull { image, platform, logins, reply } => {
+        Request::Pull { image, platform, logins, reply, .. } => {
             pull(cx, &image, platform.as_deref(), &logins).await?;
             flocker_releases::deployment::project_images::record_pull(cx, &image, false);
             respond(stream, reply, cx.name.clone()).await?;
         }
         Request::Define(request, reply) => {
-            respond(stream, reply, Box::pin(run_definition::define(cx, *request)).await?).await?;
+            respond(
+                stream,
+                reply,
+                Box::pin(run_definition::define(cx, *request, Origin::default())).await?,
+            )
+            .await?;
         }
         Request::Run(request) => Box::pin(run::start(cx, request, stream)).await?,
         Request::Exchange { place, is_relayed } => {
@@ -119,7 +146,7 @@ async fn handle(cx: &Arc<ReleaseContext>, stream: &mut Stream) -> Result<(), Api
     Ok(())
 }
 
-async fn pull(
+pub(crate) async fn pull(
     cx: &Context,
     image: &str,
     platform: Option<&str>,
@@ -156,7 +183,7 @@ pub(super) async fn open(
 }
 
 /// Ends the session with the document that the request's [`Reply`] calls for.
-pub(super) async fn respond<T: Serialize>(
+pub(crate) async fn respond<T: Serialize>(
     stream: &mut Stream,
     _: Reply<T>,
     document: T,

@@ -3,6 +3,7 @@
 use flocker_base::Name;
 use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::run::Define;
+use flocker_releases::deployment::projects::Origin;
 use flocker_releases::deployment::run_definition::define;
 
 use crate::agent::wiring::testing::TestCluster;
@@ -28,7 +29,7 @@ async fn define_app(cluster: &TestCluster, keys: &str) -> Result<ServiceSpec, Ap
         file: Some((ProjectRequest::new(*project), "/srv/app".to_owned())),
         volumes: Vec::new(),
     };
-    Ok(Box::pin(define(&cluster.nodes[0].cx, request)).await?.unwrap().spec)
+    Ok(Box::pin(define(&cluster.nodes[0].cx, request, Origin::default())).await?.unwrap().spec)
 }
 
 #[tokio::test]

@@ -95,6 +95,15 @@ impl TestCluster {
         file: &str,
         change: impl FnOnce(&mut ProjectRequest),
     ) -> Result<ProjectReply, ApiError> {
+        let mut request = Self::load(project, file);
+        change(&mut request);
+        let reply = self.nodes[0].api.deploy_project_from(request, Some(from.to_owned())).await;
+        self.converge().await;
+        reply
+    }
+
+    /// The request that deploys a Compose file.
+    pub(crate) fn load(project: &str, file: &str) -> ProjectRequest {
         let directory = tempfile::tempdir().expect("a directory");
         flocker_base::durable::write_plain(
             &directory.path().join("compose.yaml"),
@@ -110,11 +119,7 @@ impl TestCluster {
         let Ok((Loaded::Project(project, _), _)) = loader::load(&options) else {
             panic!("{:?}", loader::load(&options))
         };
-        let mut request = ProjectRequest::new(*project);
-        change(&mut request);
-        let reply = self.nodes[0].api.deploy_project_from(request, Some(from.to_owned())).await;
-        self.converge().await;
-        reply
+        ProjectRequest::new(*project)
     }
 
     /// From now on the images whose tag is `volume` declare a `VOLUME` at `/auto`.

@@ -62,7 +62,12 @@ pub(super) fn can_fail_over(
     if !voters.is_quorum(&voting) {
         let absent =
             voters.members().into_iter().filter(|it| *it != master && !voting.contains(it));
-        return Err(without_quorum(&election, absent.collect()));
+        let absent: Vec<StoreId> = absent.collect();
+        if absent.is_empty() {
+            // The master was the only voter, and is needed until the change is complete.
+            return by_design("its new voters are being added".to_owned());
+        }
+        return Err(without_quorum(&election, absent));
     }
     let mut obstacles = Vec::new();
     for store in replicas {

@@ -575,3 +575,13 @@ fn instances_are_not_missing_because_a_report_is_late() {
     sources.reports.remove(&store(3));
     assert_eq!(instances::status(&sources, &service).state, ServiceState::Unknown);
 }
+
+#[test]
+fn a_volume_that_gains_its_first_other_voters_asks_for_no_node_back() {
+    let mut sources = sources();
+    let placement = sources.volumes[0].1.as_mut().unwrap();
+    placement.voters.joint = Some([store(2)].into_iter().collect());
+    let status = build(&sources);
+    assert_eq!(status.volumes[0].why_not.as_deref(), Some("its new voters are being added"));
+    assert!(status.attention.iter().all(|entry| !entry.text.contains("voters")), "{status:?}");
+}

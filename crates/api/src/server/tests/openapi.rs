@@ -6,8 +6,9 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
-use super::super::access::required;
-use super::super::{OPENAPI, Role};
+use super::super::OPENAPI;
+use super::super::access::{Scope, required};
+use crate::access::TokenRole;
 use crate::*;
 
 type Generate = fn(&mut SchemaGenerator) -> Value;
@@ -40,6 +41,8 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("GET", "/v1/volumes", "List volumes", None, Reply::Json(reply::<VolumeList>)),
     ("GET", "/v1/nodes", "List nodes", None, Reply::Json(reply::<NodeList>)),
     ("GET", "/v1/nodes/by/{node}", "Show a node", None, Reply::Json(reply::<NodeDetails>)),
+    ("GET", "/v1/usage/nodes/{node}", "A node's resource usage during the last day", None, Reply::Json(reply::<usage::UsageHistory>)),
+    ("GET", "/v1/usage/services/{name}", "A service's resource usage during the last day", None, Reply::Json(reply::<usage::UsageHistory>)),
     ("GET", "/v1/recovery", "Plan the recovery from the loss of nodes", None, Reply::Json(reply::<RecoveryPlan>)),
     ("GET", "/v1/projects", "List Compose projects", None, Reply::Json(reply::<ProjectList>)),
     ("GET", "/v1/backups", "The state of the backups", None, Reply::Json(reply::<BackupStatus>)),
@@ -50,6 +53,8 @@ const CALLS: &[(&str, &str, &str, Option<Generate>, Reply)] = &[
     ("POST", "/v1/replacements", "Replace a lost member of a database cluster", Some(request::<ReplaceRequest>), Reply::Json(reply::<Promoted>)),
     ("GET", "/v1/names", "What the names of each project stand for", None, Reply::Json(reply::<ClusterNames>)),
     ("POST", "/v1/forecasts", "Estimate a move", Some(request::<MoveRequest>), Reply::Json(reply::<MovePreview>)),
+    ("POST", "/v1/access", "Manage the HTTPS listener and API tokens", Some(request::<access::AccessRequest>), Reply::Json(reply::<access::AccessStatus>)),
+    ("GET", "/v1/audit", "The cluster's audit log", None, Reply::Json(reply::<access::AuditLog>)),
     ("GET", "/v1/tokens", "List join tokens", None, Reply::Json(reply::<TokenList>)),
     ("POST", "/v1/tokens", "Create a join token", Some(request::<TokenCreate>), Reply::Json(reply::<TokenCreated>)),
     ("POST", "/v1/tokens/revoke", "Revoke join tokens", Some(request::<TokenRevoke>), Reply::Json(reply::<TokensRevoked>)),
@@ -111,8 +116,10 @@ fn operation(
     };
     let error = content("application/json", &(reply::<ApiError> as Generate));
     let access = match required(method, path) {
-        Some(Role::Read) => "Over TLS it needs a read or an admin token.",
-        Some(Role::Admin) => "Over TLS it needs an admin token.",
+        Some((TokenRole::Read, Scope::Projects)) => "Over TLS it needs any token.",
+        Some((TokenRole::Read, _)) => "Over TLS it needs a token that is not limited to projects.",
+        Some((TokenRole::Deploy, _)) => "Over TLS it needs a deploy or an admin token.",
+        Some(_) => "Over TLS it needs an admin token.",
         None => "Only on the unix socket.",
     };
     let id = path.replace("/v1/", "_").replace(['/', '.'], "_").replace(['{', '}'], "");
@@ -171,21 +178,14 @@ fn the_description_is_that_of_the_types() {
 }
 
 #[test]
-fn every_route_is_described_and_only_the_command_lines_own_have_no_role() {
-    let sources = [
-        include_str!("../../server.rs"),
-        include_str!("../members.rs"),
-        include_str!("../projects.rs"),
-        include_str!("../services.rs"),
-        include_str!("../transfers.rs"),
-        include_str!("../volumes.rs"),
-    ];
+fn every_route_is_described_and_has_a_role_unless_it_writes_to_the_node() {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/server");
+    let files = std::fs::read_dir(directory).expect("lists").map(|it| it.expect("an entry").path());
+    let files = files.filter(|path| path.is_file()).chain([format!("{directory}.rs").into()]);
+    let sources: Vec<_> = files.map(|path| std::fs::read_to_string(path).expect("reads")).collect();
     let routes = sources.iter().flat_map(|it| it.split(".route(\"").skip(1));
     let routes: BTreeSet<&str> = routes.filter_map(|it| it.split('"').next()).collect();
     assert_eq!(routes, CALLS.iter().map(|it| it.1).collect());
     let local = CALLS.iter().filter(|it| required(it.0, it.1).is_none());
-    assert_eq!(
-        local.map(|it| it.1).collect::<Vec<_>>(),
-        ["/v1/exports", "/v1/transfers", "/v1/sessions"]
-    );
+    assert_eq!(local.map(|it| it.1).collect::<Vec<_>>(), ["/v1/exports"]);
 }

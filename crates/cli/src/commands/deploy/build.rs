@@ -1,31 +1,78 @@
-//! Runs `docker build` for a service's `build`. No shell is involved. A remote command builds on its node.
+//! Runs `docker build` for a service's `build`. No shell is involved. Through SSH it builds on the node. Over
+//! HTTPS it builds here, and sends the image.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use flocker_api::ApiError;
+use flocker_base::Name;
+use flocker_engine::docker::images::LocalImages;
 use flocker_manifest::loader::Build;
+use flocker_protocol::image::ImageTask;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use super::upload;
 use crate::commands::Context;
 use crate::remote;
 
 /// Builds the image, unless this is a plan, and returns its id. A plan gets that of the last build, if any.
 pub(super) async fn image_id(
     context: &Context,
+    project: &Name,
     build: &Build,
     is_plan: bool,
 ) -> Result<Option<String>, ApiError> {
     let Some(remote) = context.remote() else { return image_id_on(None, build, is_plan).await };
-    let on_node = async |socket: &Path| image_id_on(Some(socket), build, is_plan).await;
-    remote::docker::with_socket(&remote.session, on_node).await
+    if let Ok(session) = remote.ssh() {
+        let on_node = async |socket: &Path| image_id_on(Some(socket), build, is_plan).await;
+        return remote::docker::with_socket(session, on_node).await;
+    }
+    if is_plan {
+        // Without a pin, the agent would look for the image in a registry.
+        let found = upload::ask(context, project, &build.tag, ImageTask::Find(Vec::new())).await?;
+        return Ok(Some(found.id.unwrap_or_default()));
+    }
+    run(None, build).await?;
+    let send = async |socket: &Path| {
+        upload::send(context, project, &LocalImages(socket.to_owned()), &build.tag).await
+    };
+    with_own_docker(send).await
+}
+
+/// Works with a socket that leads to the daemon of the user's `docker` command, wherever that is.
+pub(super) async fn with_own_docker<T>(
+    work: impl AsyncFnOnce(&Path) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    if let Some(socket) = super::local_docker_socket().await {
+        return work(&socket).await;
+    }
+    // CI services often have it on TCP, with client certificates.
+    let failed = |error: io::Error| ApiError::internal(format!("cannot reach Docker: {error}"));
+    let directory = tempfile::tempdir().map_err(failed)?;
+    let dial = async || {
+        let (near, far) = std::os::unix::net::UnixStream::pair().map_err(failed)?;
+        let (input, output) = (OwnedFd::from(far.try_clone().map_err(failed)?), OwnedFd::from(far));
+        // It ends with its input.
+        command(None)
+            .args(["system", "dial-stdio"])
+            .stdin(input)
+            .stdout(output)
+            .spawn()
+            .map_err(failed)?;
+        near.set_nonblocking(true)
+            .and_then(|()| tokio::net::UnixStream::from_std(near))
+            .map_err(failed)
+    };
+    remote::docker::forward(&directory.path().join("docker.sock"), dial, work).await
 }
 
 /// `docker`, for the daemon on this socket or else the user's own.
 fn command(socket: Option<&Path>) -> Command {
     let mut command = Command::new("docker");
+    command.env_remove(remote::https::TOKEN);
     if let Some(socket) = socket {
         command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
         for name in ["DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "BUILDX_BUILDER"] {

@@ -9,6 +9,7 @@ use flocker_manifest::loader::{self, Loaded, Options};
 use flocker_manifest::project::Project;
 use flocker_model::{EngineKind, PullPolicy};
 use flocker_protocol::control::DEPLOYED_FILES;
+use flocker_protocol::image::ImageTask;
 
 use super::{Prepared, Source, build, load, logins, no_project, pull, selection, submit, warn};
 use crate::args::services::Deploy;
@@ -137,7 +138,8 @@ impl Selection {
             // The last two are `--` and the build's context.
             let at = image.arguments.len().saturating_sub(2);
             image.arguments.splice(at..at, flags.iter().cloned());
-            unless_interrupted(build::image_id(context, &image, false), NOTHING_CHANGED).await?;
+            let built = Box::pin(build::image_id(context, &self.0.project.name, &image, false));
+            unless_interrupted(built, NOTHING_CHANGED).await?;
         }
         Ok(())
     }
@@ -152,11 +154,13 @@ impl Selection {
         let deployment = &self.0.project.deployment;
         let (logins, mut failures) = (logins::read(deployment).await, Vec::new());
         for (image, platform) in pull::platforms(deployment) {
-            if skipped.contains(&image) || (only_missing && pull::is_on_node(context, &image).await)
+            if skipped.contains(&image)
+                || (only_missing && pull::is_on_node(context, &self.0.project.name, &image).await)
             {
                 continue;
             }
-            let pulling = pull::pull(context, image.clone(), platform, logins.clone());
+            let pulling =
+                pull::pull(context, &self.0.project.name, image.clone(), platform, logins.clone());
             match unless_interrupted(pulling, NOTHING_CHANGED).await {
                 Ok(_) if context.quiet() => {}
                 Ok(_) => output::note(&format!(" Image {image} Pulled")),
@@ -225,7 +229,10 @@ pub(super) async fn warn_of_stopped(context: &Context, services: Vec<Name>) {
 }
 
 /// Removes a tag from this node. The tags that keep images for rollbacks stay.
-pub(crate) async fn untag(context: &Context, image: &str) -> Result<(), ApiError> {
+pub(crate) async fn untag(context: &Context, project: &Name, image: &str) -> Result<(), ApiError> {
+    if context.uses_https() {
+        return super::upload::ask(context, project, image, ImageTask::Untag).await.map(drop);
+    }
     let untag = async |socket: &Path| {
         let images = LocalImages(socket.to_owned());
         if images.identify(image).await.map_err(ApiError::internal)?.is_some() {

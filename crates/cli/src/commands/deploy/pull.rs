@@ -7,13 +7,17 @@ use std::path::Path;
 use flocker_api::{ApiError, ErrorCode, Schema};
 use flocker_base::Name;
 use flocker_engine::docker::images::LocalImages;
+use flocker_manifest::project::Project;
 use flocker_manifest::{Deployment, SecretValue};
 use flocker_model::PullPolicy;
+use flocker_protocol::image::ImageTask;
 use flocker_protocol::reply::Reply;
 use flocker_protocol::session::{Request, answer};
 use serde::Serialize;
 
-use super::{Source, load, local_docker_socket, logins, no_project, options_with, selection, warn};
+use super::{
+    Source, load, local_docker_socket, logins, no_project, options_with, selection, upload, warn,
+};
 use crate::args::projects::Pull;
 use crate::commands::projects::session;
 use crate::commands::{Context, unless_interrupted};
@@ -48,7 +52,8 @@ pub(crate) async fn run(context: &Context, args: &Pull) -> Result<(), Ended> {
     });
     let (logins, mut pulled) = (logins::read(deployment).await, Pulled::default());
     for (image, platform) in images {
-        let pulling = pull(context, image.clone(), platform, logins.clone());
+        let pulling =
+            pull(context, &prepared.project.name, image.clone(), platform, logins.clone());
         match unless_interrupted(pulling, "no service was changed").await {
             Ok(_) if context.json() || context.quiet() => pulled.images.push(image),
             Ok(node) => output::result(&format!("pulled {} on {node}\n", clean(&image)))?,
@@ -72,7 +77,7 @@ pub(crate) async fn run(context: &Context, args: &Pull) -> Result<(), Ended> {
 /// Pulls the `prebuilt` images as their policies say, and returns those that need no build.
 pub(super) async fn before_build(
     context: &Context,
-    deployment: &Deployment,
+    Project { name: project, deployment, .. }: &Project,
     prebuilt: &BTreeMap<String, PullPolicy>,
     is_plan: bool,
 ) -> Result<Vec<String>, ApiError> {
@@ -84,7 +89,7 @@ pub(super) async fn before_build(
     let mut available = Vec::new();
     for (image, platform) in platforms(deployment) {
         let Some(policy) = prebuilt.get(&image) else { continue };
-        let is_present = is_on_node(context, &image).await;
+        let is_present = is_on_node(context, project, &image).await;
         let is_available = match policy {
             PullPolicy::Never => is_present,
             PullPolicy::Missing if is_present => true,
@@ -92,7 +97,14 @@ pub(super) async fn before_build(
                 note(&format!("the image {image} would be pulled"));
                 true
             }
-            _ => match pull(context, image.clone(), platform, logins::read(deployment).await).await
+            _ => match pull(
+                context,
+                project,
+                image.clone(),
+                platform,
+                logins::read(deployment).await,
+            )
+            .await
             {
                 Ok(_) => true,
                 Err(error) => {
@@ -115,7 +127,11 @@ pub(super) fn platforms(deployment: &Deployment) -> BTreeMap<String, Option<Stri
         .collect()
 }
 
-pub(super) async fn is_on_node(context: &Context, image: &str) -> bool {
+pub(super) async fn is_on_node(context: &Context, project: &Name, image: &str) -> bool {
+    if context.uses_https() {
+        let found = upload::ask(context, project, image, ImageTask::Find(Vec::new())).await;
+        return found.is_ok_and(|found| found.id.is_some());
+    }
     let find = async |socket: &Path| {
         LocalImages(socket.to_owned()).identify(image).await.map_err(ApiError::internal)
     };
@@ -128,7 +144,7 @@ pub(super) async fn with_docker<T>(
     work: impl AsyncFnOnce(&Path) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     match context.remote() {
-        Some(remote) => remote::docker::with_socket(&remote.session, work).await,
+        Some(remote) => remote::docker::with_socket(remote.ssh()?, work).await,
         None => work(&local_docker_socket().await.unwrap_or_else(config_file::docker_socket)).await,
     }
 }
@@ -136,6 +152,7 @@ pub(super) async fn with_docker<T>(
 /// Returns the node that has pulled it.
 pub(super) async fn pull(
     context: &Context,
+    project: &Name,
     image: String,
     platform: Option<String>,
     logins: BTreeMap<String, SecretValue>,
@@ -143,6 +160,6 @@ pub(super) async fn pull(
     let bar = context.bar();
     bar.show(&format!("pulling {}", clean(&image)));
     let reply = Reply::default();
-    let request = Request::Pull { image, platform, logins, reply };
+    let request = Request::Pull { project: Some(project.clone()), image, platform, logins, reply };
     answer(session::open(context, &request).await?, reply).await
 }

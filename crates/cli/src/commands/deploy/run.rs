@@ -129,6 +129,11 @@ impl ComposeFile {
         values
     }
 
+    /// See [`super::located`].
+    pub(crate) fn locate(&self, context: &Context, error: ApiError) -> ApiError {
+        super::located(context, &self.0.details.positions, error)
+    }
+
     /// Sends the service's files and builds its image, as for its deployment.
     pub(crate) async fn request(
         &self,

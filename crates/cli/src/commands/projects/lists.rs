@@ -37,8 +37,15 @@ impl Schema for Services {
 }
 
 #[derive(Serialize)]
-struct Jobs {
+pub(crate) struct Jobs {
     jobs: BTreeMap<Name, Job>,
+}
+
+impl Jobs {
+    pub(crate) fn of(inventory: Inventory) -> Self {
+        let definitions = inventory.definitions.into_iter();
+        Self { jobs: definitions.filter_map(|(name, own)| Some((name, own.job?))).collect() }
+    }
 }
 
 impl Schema for Jobs {
@@ -78,8 +85,8 @@ pub(super) async fn ps(context: &Context, args: &Ps) -> Result<(), Ended> {
     match inspect(context, names_of(&services), false).await {
         Ok(inventory) if context.json() => output::document(Services { services, inventory }),
         Ok(inventory) => output::result(&render::ps(&services, &inventory, &context.style())),
-        // The agent is too old.
-        Err(error) if error.code == ErrorCode::Usage => {
+        // The agent is too old, or the token may only read.
+        Err(error) if matches!(error.code, ErrorCode::Usage | ErrorCode::NotPermitted) => {
             list_services(context, ServiceList { services })
         }
         Err(error) => Err(error.into()),
@@ -105,9 +112,7 @@ pub(super) async fn jobs(context: &Context, asked: &[Spelled]) -> Result<(), End
     }
     let all =
         if asked.is_empty() { names_of(&selected(context, &[]).await?) } else { names.clone() };
-    let definitions = inspect(context, all, false).await?.definitions.into_iter();
-    let jobs: BTreeMap<_, _> =
-        definitions.filter_map(|(name, own)| Some((name, own.job?))).collect();
+    let Jobs { jobs } = Jobs::of(inspect(context, all, false).await?);
     if let Some(other) = names.iter().find(|name| !jobs.contains_key(*name)) {
         Err(flocker_api::ApiError::not_found(format!("there is no scheduled job {other}")).into())
     } else if context.json() {

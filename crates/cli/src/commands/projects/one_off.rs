@@ -43,7 +43,7 @@ fn warn_of_other_image(options: &loader::Options, spelled: &Spelled, deployed: &
         .ok()
         .filter(|_| !options.files.contains(&"-".into()));
     let named = key.and_then(|key| deploy::run::ComposeFile::image(options, &key));
-    if let Some(named) = named.filter(|named| named != deployed) {
+    if let Some(named) = named.filter(|named| !flocker_protocol::image::is_named(deployed, named)) {
         output::note(&clean(&format!(
             "warning: this runs the deployed image {deployed}; 'flocker compose run' uses the file's {named}"
         )));

@@ -68,7 +68,8 @@ impl<'a> Resolver<'a> {
         let generated = [fit(&qualified), hashed(&qualified)];
         let generated = generated.iter().filter_map(|text| text.parse::<N>().ok());
         let generated = generated.filter(|name| !in_file.contains(&name));
-        for name in std::iter::once(key.clone()).chain(generated) {
+        let plain = (!self.mesh.is_confined).then(|| key.clone());
+        for name in plain.into_iter().chain(generated) {
             let adopted = match usage(&name) {
                 _ if table.values().any(|it| *it == name) => continue,
                 Usage::Free => false,
@@ -76,7 +77,8 @@ impl<'a> Resolver<'a> {
                 _ => continue,
             };
             // A clone is expected to have names of its own.
-            let is_news = name != *key && self.request.clone_from.is_none();
+            let is_news =
+                name != *key && self.request.clone_from.is_none() && !self.mesh.is_confined;
             let warning = is_news.then(|| match usage(key) {
                 Usage::Owned(other) => format!(
                     "{kind} {key} is named {name}, because project {other} has its own {key}; to \

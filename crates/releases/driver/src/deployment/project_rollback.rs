@@ -28,6 +28,7 @@ use super::{converge, image_pins, late_members, replacement};
 use crate::context::ReleaseContext;
 use crate::restore_point::requests as points;
 use crate::restore_point::set_back::DataPlan;
+use flocker_releases_core::definitions::Definitions;
 use plan::Plan;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,6 +44,12 @@ struct Parameters {
     request: Rollback,
     /// The release that is replaced.
     from: Option<ReleaseId>,
+}
+
+/// The definitions that a rollback would give the project now.
+pub async fn target(cx: &Arc<ReleaseContext>, request: &Rollback) -> Result<Definitions, ApiError> {
+    catch_up(cx).await;
+    Ok(Plan::new(&cx.map_view(), request, cx.clock.wall())?.draft.wanted)
 }
 
 /// Rolls a project back, and waits until it runs.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use flocker_access::rights::{Admission, AgentPorts, Rights};
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::lookup::require_member;
 use flocker_agent::context::nodes::{agent_ports, old_node};
@@ -69,7 +70,7 @@ pub(super) fn mesh(cx: &Context, keeps: impl Fn(&Name) -> bool) -> Mesh {
         }
     }
     let secrets = view.secrets().map(|it| it.spec.name.clone()).collect();
-    Mesh { existing, secrets, projects, old_node: old_node(cx) }
+    Mesh { existing, secrets, projects, old_node: old_node(cx), is_confined: false }
 }
 
 pub fn names(cx: &Context) -> ClusterNames {
@@ -108,6 +109,14 @@ pub struct Origin<'a> {
     pub mounts: Option<&'a [MountChange]>,
     /// The layouts of the images, if the caller has fetched them. Those that it has pinned are kept.
     pub images: Option<&'a Images>,
+    /// The limits of the caller's token, and the ports that it may not take.
+    pub confinement: Option<(&'a Rights, &'a AgentPorts)>,
+}
+
+impl<'a> Origin<'a> {
+    pub fn of(directory: Option<&'a str>) -> Self {
+        Self { directory, ..Self::default() }
+    }
 }
 
 /// A request, and the cluster as it sees it.
@@ -116,7 +125,7 @@ struct Setting<'a> {
     cloning: Cloning,
     /// That of the project's last deployment, or of its source if its volumes are being cloned.
     history: Option<History>,
-    directory: Option<&'a str>,
+    origin: Origin<'a>,
     warning: Option<String>,
 }
 
@@ -124,13 +133,14 @@ impl<'a> Setting<'a> {
     fn new(
         cx: &Context,
         request: &mut ProjectRequest,
-        directory: Option<&'a str>,
+        origin: Origin<'a>,
     ) -> Result<Self, ApiError> {
         let (view, project) = (cx.map_view(), &request.project);
         // As in release 0.1, a file in another directory gets the volume of a removed service.
         let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
         let is_adopter = request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless);
         let mut mesh = mesh(cx, |name| !is_adopter || *name == project.name);
+        mesh.is_confined = origin.confinement.is_some();
         // Plans and checks come before the operation that stores the repair.
         if let Some(repaired) = origins::repaired_record(&view, &project.name)
             && let Some(own) = mesh.projects.iter_mut().find(|own| own.name == project.name)
@@ -139,14 +149,18 @@ impl<'a> Setting<'a> {
             own.endpoints = repaired.endpoints;
         }
         let mut history = PROJECT.get(&view, &project.name)?;
-        let warning =
-            application::check(request, directory, &mesh, &history.clone().unwrap_or_default())?;
+        let warning = application::check(
+            request,
+            origin.directory,
+            &mesh,
+            &history.clone().unwrap_or_default(),
+        )?;
         let cloning = cloning::prepare(request, &mut mesh)?;
         if let Some(source) = request.clone_from.as_ref().filter(|_| !cloning.volumes.is_empty()) {
             let source = PROJECT.get(&view, &source.project)?.unwrap_or_default();
             history = Some(History { is_inherited: true, ..source });
         }
-        Ok(Self { mesh, cloning, history, directory, warning })
+        Ok(Self { mesh, cloning, history, origin, warning })
     }
 
     fn resolve(
@@ -166,6 +180,10 @@ impl<'a> Setting<'a> {
         }
         let mut resolution =
             project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
+        if let Some((rights, ports)) = self.origin.confinement {
+            Admission { rights, view: &cx.map_view(), ports }
+                .check_resolved(&resolution, images)?;
+        }
         let Resolved { deployment, warnings, .. } = &mut resolution.resolved;
         let changes = volume_changes(deployment, &self.mesh.existing)?;
         let loses_volume = |name: &Name| {
@@ -183,7 +201,7 @@ impl<'a> Setting<'a> {
             resolution.resolved.notes.extend_from_slice(&resolution.log_advice);
         }
         let known = || self.history.as_ref()?.directory.clone();
-        resolution.history.directory = self.directory.map(str::to_owned).or_else(known);
+        resolution.history.directory = self.origin.directory.map(str::to_owned).or_else(known);
         resolution.history.is_spread = request.project.is_spread();
         let (view, mut names) = (cx.map_view(), resolution.resolved.record.services.values());
         resolution.history.has_compose_names =
@@ -203,10 +221,10 @@ impl<'a> Setting<'a> {
 pub fn preview(
     cx: &Context,
     mut request: ProjectRequest,
-    directory: Option<&str>,
+    origin: Origin<'_>,
     images: &Images,
 ) -> Result<Resolution, ApiError> {
-    Setting::new(cx, &mut request, directory)?.resolve(cx, &request, images)
+    Setting::new(cx, &mut request, origin)?.resolve(cx, &request, images)
 }
 
 pub async fn deploy(
@@ -268,7 +286,7 @@ pub(super) async fn prepare(
     }
     // A project that is refused fetches nothing.
     let mut trial = request.clone();
-    let setting = Setting::new(cx, &mut trial, origin.directory)?;
+    let setting = Setting::new(cx, &mut trial, origin)?;
     project_clones::snapshots(cx, request, &setting.cloning).await?;
     registry_logins::check(&request.logins)?;
     let Resolution { resolved: trial, history, .. } = setting.resolve(cx, &trial, &images)?;
@@ -313,11 +331,12 @@ async fn deploy_with(
     cx: &Arc<ReleaseContext>,
     op: Option<&Operation>,
     request: &mut ProjectRequest,
-    Origin { directory, mounts: reported, images: fetched }: Origin<'_>,
+    origin: Origin<'_>,
     images: &Images,
 ) -> Result<ProjectReply, ApiError> {
+    let Origin { directory, mounts: reported, images: fetched, .. } = origin;
     let mut names = if op.is_some() { Some(operation::lock_names(cx).await?) } else { None };
-    let setting = Setting::new(cx, request, directory)?;
+    let setting = Setting::new(cx, request, origin)?;
     let (mesh, last) = (&setting.mesh, setting.history.as_ref());
     let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
     let Resolution { resolved, mut history, mounts, .. } = setting.resolve(cx, request, images)?;

@@ -38,16 +38,17 @@ struct Planned {
 pub async fn define(
     cx: &Arc<ReleaseContext>,
     request: Define,
+    origin: Origin<'_>,
 ) -> Result<Option<Defined>, ApiError> {
     let Define { project, service, file, volumes } = request;
     let subject = Subject::Project(project.clone());
     operation::admit(cx, &subject).await?;
     let (mut spec, mut warnings) = (deployed(cx, &project, &service)?.1, Vec::new());
     if let Some((mut request, directory)) = file {
-        let origin = Origin { directory: Some(&directory), ..Origin::default() };
+        let origin = Origin { directory: Some(&directory), ..origin };
         let prepared = Box::pin(projects::prepare(cx, &mut request, origin)).await?;
         let ControlFlow::Continue(images) = prepared else { return Ok(None) };
-        let file = (&request, directory.as_str(), &images);
+        let file = (&request, origin, &images);
         let planned = Box::pin(plan(cx, &service, file)).await?;
         (spec, warnings) = (planned.spec, planned.warnings);
         if planned.additions.wanted != planned.additions.present {
@@ -90,7 +91,7 @@ async fn create(
     cx: &Arc<ReleaseContext>,
     op: &Operation,
     key: &Name,
-    file: (&ProjectRequest, &str, &Images),
+    file: (&ProjectRequest, Origin<'_>, &Images),
 ) -> Result<ServiceSpec, ApiError> {
     let _names = operation::lock_names(cx).await?;
     let Planned { spec, additions, .. } = Box::pin(plan(cx, key, file)).await?;
@@ -100,11 +101,11 @@ async fn create(
 async fn plan(
     cx: &ReleaseContext,
     key: &Name,
-    (request, directory, images): (&ProjectRequest, &str, &Images),
+    (request, origin, images): (&ProjectRequest, Origin<'_>, &Images),
 ) -> Result<Planned, ApiError> {
     let (old, running) = deployed(cx, &request.project.name, key)?;
     let Resolution { resolved, history, .. } =
-        projects::preview(cx, request.clone(), Some(directory), images)?;
+        projects::preview(cx, request.clone(), origin, images)?;
     let Resolved { record, mut deployment, mut warnings, .. } = resolved;
     warnings.extend(image_pins::pin(cx, &mut deployment, false).await);
     let rules = rules(&request.project, &record, &deployment)?;

@@ -1,0 +1,473 @@
+//! The agent's operations as a token with projects has them. Each checks its request and filters its reply. One that
+//! is not implemented here keeps the trait's default, which does nothing.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flocker_access::annotations::API_PORT;
+use flocker_access::rights::{Admission, AgentPorts, Rights};
+use flocker_access::visible::Visible;
+use flocker_agent::context::barrier;
+use flocker_api::access::DEFAULT_PORT;
+use flocker_api::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use flocker_api::{
+    ApiError, AttachRequest, BackupStatus, BundleReply, BundleRequest, ClusterNames, ClusterStatus,
+    DeployReply, DownRequest, Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported,
+    FileRequest, LocalDataList, MovePreview, MoveReport, MoveRequest, NodeDetails, NodeLabel,
+    NodeLabelled, NodeList, NodeOperations, NodeRemove, NodeRemoved, Operations, Progress,
+    ProjectHistory, ProjectList, ProjectRequest, PromoteRequest, Promoted, ReleaseReply, Removed,
+    RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest,
+    ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, StatusReport, TokenCreate,
+    TokenCreated, TokenList, TokenOperations, TokenRevoke, TokensRevoked, Version, VolumeChanged,
+    VolumeEdit, VolumeList, VolumeReply, VolumeRequest, call,
+};
+use flocker_base::Name;
+use flocker_manifest::{Deployment, route};
+use flocker_records::lifecycle;
+use flocker_releases::deployment::projects::{self, Origin};
+use flocker_releases::service_rollback;
+use flocker_releases_core::definitions::Definitions;
+use tokio::sync::mpsc::{Receiver, Sender};
+use tokio_util::sync::CancellationToken;
+
+use super::{images, streams};
+use crate::agent::api::AgentOperations;
+use crate::agent::features::Features;
+
+pub(crate) struct Scoped {
+    inner: AgentOperations,
+    pub(super) cx: Arc<Features>,
+    pub(super) rights: Rights,
+}
+
+impl Scoped {
+    pub(super) fn new(inner: AgentOperations, rights: Rights) -> Self {
+        Self { cx: Arc::clone(&inner.cx), inner, rights }
+    }
+
+    pub(super) fn visible(&self) -> Visible<'_> {
+        Visible::new(&self.rights, &self.cx.map_view())
+    }
+
+    pub(super) fn ports(&self) -> AgentPorts {
+        let mut ports = AgentPorts::default();
+        ports.http.extend(self.cx.http_ports());
+        ports
+            .others
+            .extend(API_PORT.readable(&self.cx.map_view(), &()).into_iter().chain([DEFAULT_PORT]));
+        ports.others.extend(self.inner.ports.iter().copied());
+        for node in self.cx.members.borrow().nodes.values() {
+            ports.others.extend([node.facts.control.port(), node.facts.data.port()]);
+        }
+        ports
+    }
+
+    pub(super) fn check(
+        &self,
+        check: impl FnOnce(Admission<'_>) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
+        check(Admission { rights: &self.rights, view: &self.cx.map_view(), ports: &self.ports() })
+    }
+
+    /// For what gives the token a service's powers: entering it, or changing what it runs or reads.
+    pub(super) async fn require_control(&self, project: &Name) -> Result<(), ApiError> {
+        barrier::catch_up(&self.cx).await;
+        self.check(|admission| admission.check_deployed(project))
+    }
+
+    pub(super) async fn admit_deployment(
+        &self,
+        request: &mut ProjectRequest,
+    ) -> Result<(), ApiError> {
+        barrier::catch_up(&self.cx).await;
+        self.check(|admission| admission.check_request(request))?;
+        Box::pin(images::admit(&self.cx, &self.rights, request)).await
+    }
+
+    fn refusal<T>(&self) -> Result<T, ApiError> {
+        Err(self.rights.needs_admin("make this call"))
+    }
+
+    /// Returns the number of the revision, which is within the token's rights.
+    async fn admit_rollback(&self, request: &RollbackRequest) -> Result<u32, ApiError> {
+        let project = self.visible().service(&request.service)?;
+        self.require_control(&project).await?;
+        let plan = Box::pin(service_rollback::plan(&self.cx, request)).await?;
+        let view = self.cx.map_view();
+        let mut target = Definitions::read(&view, &project);
+        let service = target.services.get_mut(&plan.service);
+        let service =
+            service.ok_or_else(|| self.rights.no_access(&format!("service {}", plan.service)))?;
+        let progress = lifecycle::progress(&view, service.spec.id);
+        let revision = progress.history.iter().flatten().find(|old| old.number == plan.revision);
+        let revision = revision
+            .ok_or_else(|| ApiError::new(ErrorCode::Busy, "the revision has just expired"))?;
+        service.spec = flocker_model::ServiceSpec { name: plan.service, ..revision.spec.clone() };
+        self.check(|admission| admission.check_definitions(&target, "after the rollback"))?;
+        Ok(plan.revision)
+    }
+
+    async fn admit_volume(&self, request: &VolumeRequest) -> Result<(), ApiError> {
+        match request {
+            VolumeRequest::Show { volume }
+            | VolumeRequest::Scrub { volume }
+            | VolumeRequest::Branches { volume: Some(volume) }
+            | VolumeRequest::Snapshots { volume, .. }
+            | VolumeRequest::Snapshot { volume }
+            | VolumeRequest::Diff { volume, .. }
+            | VolumeRequest::Browse { volume, .. }
+            | VolumeRequest::RemoveSnapshot { volume, .. }
+            | VolumeRequest::DropBranch { volume, .. }
+            | VolumeRequest::Remove { volume, .. } => self.visible().volume(volume).map(drop),
+            VolumeRequest::Restore { volume, into: None, .. }
+            | VolumeRequest::Rollback { volume, .. } => {
+                self.require_control(&self.visible().volume(volume)?).await
+            }
+            VolumeRequest::Set { volume, policy, .. } => {
+                self.visible().volume(volume)?;
+                self.check(|admission| admission.check_policy(volume, policy))
+            }
+            VolumeRequest::Branches { volume: None } => {
+                Err(self.rights.needs_admin("list the branches of all volumes"))
+            }
+            VolumeRequest::Create { .. }
+            | VolumeRequest::Clone { .. }
+            | VolumeRequest::Undelete { .. } => {
+                Err(self.rights.needs_admin("create a volume outside a deployment"))
+            }
+            VolumeRequest::Restore { .. }
+            | VolumeRequest::Mount { .. }
+            | VolumeRequest::Unmount { .. } => self.refusal(),
+        }
+    }
+
+    fn admit_route(&self, request: &RouteRequest) -> Result<(), ApiError> {
+        let (RouteRequest::Add { route, .. } | RouteRequest::Remove { route }) = request;
+        let key = route::parse(route).map_err(|why| {
+            ApiError::new(
+                ErrorCode::Usage,
+                format!("'{:.200}' is not a route: {why}", route.escape_debug()),
+            )
+        })?;
+        let (view, visible, url) = (self.cx.map_view(), self.visible(), key.to_string());
+        let mut holders = view.routes().filter(|old| old.spec.key.to_string() == url).peekable();
+        let exists = holders.peek().is_some();
+        let is_own =
+            |id| view.service(id).is_some_and(|service| visible.has_service(&service.name));
+        if !holders.all(|old| is_own(&old.spec.service)) {
+            return Err(self.rights.no_access(&format!("route {url}")));
+        }
+        match request {
+            RouteRequest::Add { service, certificate, .. } => {
+                let project = visible.service(service)?;
+                self.check(|admission| admission.check_route(&project, &key, certificate.as_ref()))
+            }
+            RouteRequest::Remove { .. } if exists => Ok(()),
+            RouteRequest::Remove { .. } => Err(self.rights.no_access(&format!("route {url}"))),
+        }
+    }
+}
+
+#[async_trait]
+impl Operations for Scoped {
+    fn describe(&self, error: ApiError) -> ApiError {
+        self.inner.describe(error)
+    }
+
+    fn record(&self, call: call::Call<'_>) -> Option<Box<dyn call::Record>> {
+        self.inner.record(call)
+    }
+
+    async fn version(&self) -> Version {
+        self.inner.version().await
+    }
+
+    async fn cluster(&self) -> Result<ClusterStatus, ApiError> {
+        self.inner.cluster().await
+    }
+
+    async fn status(&self) -> Result<Status, ApiError> {
+        Ok(self.status_report().await?.status)
+    }
+
+    async fn status_report(&self) -> Result<StatusReport, ApiError> {
+        let all = self.inner.status_report().await?;
+        Ok(self.visible().report(all))
+    }
+
+    async fn services(&self) -> Result<ServiceList, ApiError> {
+        let (mut list, visible) = (self.inner.services().await?, self.visible());
+        list.services.retain(|service| visible.has_service(&service.name));
+        Ok(list)
+    }
+
+    async fn volumes(&self) -> Result<VolumeList, ApiError> {
+        let (mut list, visible) = (self.inner.volumes().await?, self.visible());
+        list.volumes.retain(|volume| visible.has_volume(&volume.name));
+        Ok(list)
+    }
+
+    async fn projects(&self) -> Result<ProjectList, ApiError> {
+        let mut list = self.inner.projects().await?;
+        list.projects.retain(|project| self.rights.covers(&project.name));
+        Ok(list)
+    }
+
+    async fn names(&self) -> Result<ClusterNames, ApiError> {
+        let all = self.inner.names().await?;
+        Ok(self.visible().names(all))
+    }
+
+    async fn backups(&self) -> Result<BackupStatus, ApiError> {
+        let all = self.inner.backups().await?;
+        Ok(self.visible().backups(all))
+    }
+
+    async fn local_data(&self) -> Result<LocalDataList, ApiError> {
+        let (mut list, visible) = (self.inner.local_data().await?, self.visible());
+        list.containers.retain(|data| visible.has_service(&data.service));
+        list.containers
+            .iter_mut()
+            .for_each(|data| data.group.retain(|name| visible.has_service(name)));
+        Ok(list)
+    }
+
+    async fn events(&self, query: EventQuery) -> Result<EventList, ApiError> {
+        let (mut list, visible) = (self.inner.events(query).await?, self.visible());
+        list.events.retain(|event| visible.has_event(event));
+        Ok(list)
+    }
+
+    async fn history(&self, project: Name) -> Result<ProjectHistory, ApiError> {
+        self.rights.require_project(&project)?;
+        self.inner.history(project).await
+    }
+
+    /// A bundle is named by its content, so it can replace nothing.
+    async fn bundle(&self, request: BundleRequest) -> Result<BundleReply, ApiError> {
+        self.inner.bundle(request).await
+    }
+
+    async fn release_project(
+        &self,
+        mut request: ProjectRequest,
+        directory: Option<String>,
+    ) -> Result<ReleaseReply, ApiError> {
+        self.admit_deployment(&mut request).await?;
+        let ports = self.ports();
+        let origin = Origin {
+            confinement: Some((&self.rights, &ports)),
+            ..Origin::of(directory.as_deref())
+        };
+        Box::pin(projects::deploy(&self.cx, request, origin)).await
+    }
+
+    async fn down(&self, request: DownRequest) -> Result<DeployReply, ApiError> {
+        self.rights.require_project(&request.project)?;
+        self.inner.down(request).await
+    }
+
+    async fn service(
+        &self,
+        mut request: ServiceRequest,
+        progress: Sender<Progress>,
+    ) -> Result<ServiceReply, ApiError> {
+        let visible = self.visible();
+        let named = match &mut request {
+            ServiceRequest::Show { service }
+            | ServiceRequest::Restart { service }
+            | ServiceRequest::Stop { service }
+            | ServiceRequest::Start { service }
+            | ServiceRequest::Scale { service, .. } => std::slice::from_ref(service),
+            ServiceRequest::Stats { services } | ServiceRequest::Await { services, .. } => services,
+        };
+        named.iter().try_for_each(|name| visible.service(name).map(drop))?;
+        if matches!(&request, ServiceRequest::Await { services, .. } if services.is_empty()) {
+            return Ok(ServiceReply::Changed(ServiceChanged {
+                services: Vec::new(),
+                text: "there is no service".to_owned(),
+            }));
+        }
+        let mut reply = self.inner.service(request, progress).await?;
+        if let ServiceReply::Stats(stats) = &mut reply {
+            stats.instances.retain(|instance| visible.has_service(&instance.service));
+        }
+        Ok(reply)
+    }
+
+    async fn remove_service(&self, service: Name) -> Result<Removed, ApiError> {
+        self.visible().service(&service)?;
+        self.inner.remove_service(service).await
+    }
+
+    async fn revisions(&self, service: Name) -> Result<RevisionList, ApiError> {
+        self.visible().service(&service)?;
+        self.inner.revisions(service).await
+    }
+
+    async fn rollback(
+        &self,
+        request: RollbackRequest,
+        progress: Sender<Progress>,
+    ) -> Result<ServiceChanged, ApiError> {
+        let to = Some(self.admit_rollback(&request).await?);
+        self.inner.rollback(RollbackRequest { to, ..request }, progress).await
+    }
+
+    async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {
+        Box::pin(streams::attach(&self.cx, Some(self), request, stream)).await;
+    }
+
+    async fn session(&self, stream: Box<dyn Duplex>) {
+        Box::pin(streams::session(&self.cx, Some(self), stream)).await;
+    }
+
+    fn accepts_transfers(&self) -> bool {
+        true
+    }
+
+    async fn transfer(&self, stream: Box<dyn Duplex>, stop: CancellationToken) {
+        Box::pin(streams::transfer(&self.cx, Some(self), stream, stop)).await;
+    }
+
+    async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
+        self.visible().service(&request.service)?;
+        self.inner.preview_move(request).await
+    }
+
+    async fn move_service(
+        &self,
+        request: MoveRequest,
+        progress: Sender<Progress>,
+    ) -> Result<MoveReport, ApiError> {
+        self.visible().service(&request.service)?;
+        self.inner.move_service(request, progress).await
+    }
+
+    async fn force_move(
+        &self,
+        request: MoveRequest,
+        progress: Sender<Progress>,
+    ) -> Result<MoveReport, ApiError> {
+        self.visible().service(&request.service)?;
+        self.inner.force_move(request, progress).await
+    }
+
+    async fn secret(&self, request: SecretRequest) -> Result<SecretReply, ApiError> {
+        if let SecretRequest::Set { name, .. } | SecretRequest::Remove { name } = &request {
+            self.require_control(&self.visible().secret(name)?).await?;
+        }
+        let (mut reply, visible) = (self.inner.secret(request).await?, self.visible());
+        let is_own = |service: &String| {
+            Name::new(service.as_str()).is_ok_and(|name| visible.has_service(&name))
+        };
+        match &mut reply {
+            SecretReply::Secrets(list) => {
+                list.secrets.retain(|secret| visible.secret(&secret.name).is_ok());
+                list.secrets.iter_mut().for_each(|secret| secret.services.retain(is_own));
+            }
+            SecretReply::Changed(changed) => changed.services.retain(is_own),
+        }
+        Ok(reply)
+    }
+
+    async fn maintenance(
+        &self,
+        request: MaintenanceRequest,
+    ) -> Result<MaintenanceStatus, ApiError> {
+        match &request {
+            MaintenanceRequest::On { project, .. } | MaintenanceRequest::Off { project, .. } => {
+                self.rights.require_project(project)?;
+            }
+            MaintenanceRequest::List => {}
+        }
+        let mut status = self.inner.maintenance(request).await?;
+        status.projects.retain(|page| self.rights.covers(&page.project));
+        Ok(status)
+    }
+
+    async fn route(&self, request: RouteRequest) -> Result<RouteChanged, ApiError> {
+        barrier::catch_up(&self.cx).await;
+        self.admit_route(&request)?;
+        self.inner.route(request).await
+    }
+
+    async fn volume(
+        &self,
+        request: VolumeRequest,
+        progress: Sender<Progress>,
+    ) -> Result<VolumeReply, ApiError> {
+        self.admit_volume(&request).await?;
+        self.inner.volume(request, progress).await
+    }
+
+    async fn edit_volume(
+        &self,
+        request: VolumeEdit,
+        progress: Sender<Progress>,
+    ) -> Result<VolumeChanged, ApiError> {
+        match &request {
+            VolumeEdit::NameSnapshot { volume, .. } => drop(self.visible().volume(volume)?),
+            VolumeEdit::RollBackMember { volume, .. } | VolumeEdit::RemoveMember { volume, .. } => {
+                self.require_control(&self.visible().volume(volume)?).await?;
+            }
+            _ => return self.refusal(),
+        }
+        self.inner.edit_volume(request, progress).await
+    }
+
+    async fn file(
+        &self,
+        request: FileRequest,
+    ) -> Result<Receiver<std::io::Result<Bytes>>, ApiError> {
+        self.visible().volume(&request.volume)?;
+        self.inner.file(request).await
+    }
+
+    async fn deploy(&self, _: Deployment) -> Result<DeployReply, ApiError> {
+        self.refusal()
+    }
+
+    async fn export(&self, _: ExportRequest, _: Sender<Progress>) -> Result<Exported, ApiError> {
+        self.refusal()
+    }
+
+    async fn promote(&self, _: PromoteRequest) -> Result<Promoted, ApiError> {
+        self.refusal()
+    }
+}
+
+#[async_trait]
+impl NodeOperations for Scoped {
+    async fn nodes(&self) -> Result<NodeList, ApiError> {
+        self.inner.nodes().await
+    }
+
+    async fn node(&self, _: String) -> Result<NodeDetails, ApiError> {
+        self.refusal()
+    }
+
+    async fn remove_node(&self, _: NodeRemove) -> Result<NodeRemoved, ApiError> {
+        self.refusal()
+    }
+
+    async fn label_node(&self, _: NodeLabel) -> Result<NodeLabelled, ApiError> {
+        self.refusal()
+    }
+}
+
+#[async_trait]
+impl TokenOperations for Scoped {
+    async fn create_token(&self, _: TokenCreate) -> Result<TokenCreated, ApiError> {
+        self.refusal()
+    }
+
+    async fn tokens(&self) -> Result<TokenList, ApiError> {
+        self.refusal()
+    }
+
+    async fn revoke_tokens(&self, _: TokenRevoke) -> Result<TokensRevoked, ApiError> {
+        self.refusal()
+    }
+}
