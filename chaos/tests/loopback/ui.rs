@@ -56,6 +56,8 @@ async fn run(mesh: &mut Mesh) -> Result<()> {
     page.open(&admin).await?;
     Box::pin(act(mesh, &mut page)).await?;
 
+    Box::pin(timeline_routes_and_graphs(mesh, &mut page)).await?;
+
     mesh.node_mut(0)?.kill().await?;
     page.shows(".node.down", "eu-1").await?;
     page.shows("#problems", "eu-1").await?;
@@ -92,6 +94,31 @@ async fn act(mesh: &Mesh, page: &mut Browser) -> Result<()> {
     confirm(page, &format!("Undrain {name}"), "is active").await
 }
 
+async fn timeline_routes_and_graphs(mesh: &Mesh, page: &mut Browser) -> Result<()> {
+    page.until("$('.services a').href === 'http://db.test/private'").await?;
+    page.shows(".services [data-label=Routes]", "only from 192.0.2.0/24").await?;
+    page.click(".open-machine").await?;
+    page.until("$('#machine .graph canvas').width > 0").await?;
+
+    mesh.nodes()[2].run(&["-p", "chaos", "snapshot", "create", "--all", "--name", "safe"]).await?;
+    deploy(mesh, "third").await?;
+    page.click(".open-timeline").await?;
+    for text in ["Release 1", "Restore point", "safe"] {
+        page.shows("#timeline", text).await?;
+    }
+    let cell = |label: &str| format!("row.querySelector('[data-label={label}]').textContent");
+    let (what, by) = (cell("What"), cell("By"));
+    let rows = "[...$('#timeline tbody').rows]";
+    page.until(&format!("{rows}.some((row) => {what} === 'Move' && {by} !== '–')")).await?;
+    page.click("[aria-label='Roll back project chaos to restore point safe']").await?;
+    page.shows("dialog .report", "volume data gets its earlier data").await?;
+    page.click("dialog [autofocus]").await?;
+    page.until("!$('dialog')").await?;
+    confirm(page, "Roll back project chaos to release 2", "was rolled back to release 2").await?;
+    ensure!(mesh.nodes()[2].run(&["service", "show", "db"]).await?.contains("second <"));
+    Ok(())
+}
+
 async fn confirm(page: &mut Browser, button: &str, outcome: &str) -> Result<()> {
     page.click(&format!("[aria-label^='{button}']")).await?;
     page.click("dialog .primary").await?;
@@ -118,7 +145,7 @@ async fn deploy(mesh: &Mesh, word: &str) -> Result<()> {
     environment: {{WORD: '{word} {MARKUP}'}}
     volumes: ['data:/data']
     deploy: {{update_config: {{monitor: 1s}}}}
-    x-flocker: {{health: /healthz}}
+    x-flocker: {{health: /healthz, routes: [{{url: 'http://db.test/private', allow: [192.0.2.0/24]}}]}}
 volumes:
   data: {{x-flocker: {{replicas: 1, remote-replicas: 0}}}}
 "

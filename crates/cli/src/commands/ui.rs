@@ -49,13 +49,20 @@ const ACTION_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 14] = [
     ("/", "text/html; charset=utf-8", include_str!("ui/index.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("ui/page.css")),
     ("/page.js", SCRIPT, include_str!("ui/page.js")),
     ("/actions.js", SCRIPT, include_str!("ui/actions.js")),
     ("/details.js", SCRIPT, include_str!("ui/details.js")),
     ("/dom.js", SCRIPT, include_str!("ui/dom.js")),
+    ("/graphs.js", SCRIPT, include_str!("ui/graphs.js")),
+    ("/routes.js", SCRIPT, include_str!("ui/routes.js")),
+    ("/timeline.js", SCRIPT, include_str!("ui/timeline.js")),
+    // The chart library uPlot 1.6.32, unchanged from its npm package.
+    ("/uplot/uplot.min.js", SCRIPT, include_str!("ui/uplot/uplot.min.js")),
+    ("/uplot/uplot.min.css", "text/css; charset=utf-8", include_str!("ui/uplot/uplot.min.css")),
+    ("/uplot/LICENSE", TEXT, include_str!("ui/uplot/LICENSE")),
     ("/projects.js", SCRIPT, include_str!("ui/projects.js")),
     ("/store.js", SCRIPT, include_str!("ui/store.js")),
 ];
@@ -179,7 +186,7 @@ impl Server<'_> {
             (Method::POST, "/preview") => {
                 let action = parse(body).await?;
                 let _turn = self.reads.acquire().await;
-                json(Box::pin(action.run(&self.context.client(PREVIEW_TIMEOUT), true)).await?)
+                json(Box::pin(action.run(self.context, PREVIEW_TIMEOUT, true)).await?)
             }
             (Method::POST, "/apply") => {
                 let action = parse(body).await?;
@@ -188,7 +195,7 @@ impl Server<'_> {
                     let text = format!("{MAX_ACTIONS} other actions are in progress");
                     ApiError::new(ErrorCode::Busy, text).hint(super::NOTHING_CHANGED)
                 })?;
-                json(Box::pin(action.run(&self.context.client(ACTION_TIMEOUT), false)).await?)
+                json(Box::pin(action.run(self.context, ACTION_TIMEOUT, false)).await?)
             }
             _ => Err(ApiError::not_found("page not found")),
         }
@@ -197,7 +204,7 @@ impl Server<'_> {
     async fn read(&self, path: &str, role: Role) -> Result<Bytes, ApiError> {
         let _turn = self.reads.acquire().await;
         let used = self.context.remote();
-        let outcome = Box::pin(data::read(&self.context.client(READING), path, role)).await;
+        let outcome = Box::pin(data::read(self.context, path, role)).await;
         if outcome.as_ref().is_err_and(|error| error.code == ErrorCode::NoAgent) {
             let _alone = self.reconnecting.lock().await;
             if used.zip(self.context.remote()).is_some_and(|(used, now)| Arc::ptr_eq(&used, &now)) {

@@ -109,3 +109,14 @@ export function restore(volume, snapshots) {
     };
   });
 }
+
+// `target` has the number of a release, or the name of a restore point.
+export function rollBackProject(project, title, target) {
+  const effect = target.point
+    ? "The project stops, and gets the definitions and the data of that time. Later writes are kept as a restore point."
+    : "The services get the definitions of that release. The volumes keep their present data.";
+  return offer("Roll back", `project ${project} to ${title}`, () => ({
+    content: element("p", "", effect),
+    action: () => ({ "roll-back-project": { project, ...target } }),
+  }));
+}

@@ -9,8 +9,11 @@ use flocker_api::{
 };
 use flocker_base::Name;
 use flocker_base::clock::millis;
+use flocker_protocol::messages::Request;
+use flocker_protocol::releases::Rollback;
 use serde::{Deserialize, Serialize};
 
+use crate::commands::{Context, transfers};
 use crate::render;
 
 /// How long the page waits for a drain, which continues afterwards.
@@ -19,12 +22,35 @@ const DRAIN_WAIT: Duration = Duration::from_secs(600);
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(super) enum Action {
-    Restart { service: Name },
-    Move { service: Name, to: Name },
-    Drain { node: Name },
-    Undrain { node: Name },
-    RollBack { service: Name, revision: u32, data: bool },
-    Restore { volume: Name, member: Option<Name>, snapshot: String },
+    Restart {
+        service: Name,
+    },
+    Move {
+        service: Name,
+        to: Name,
+    },
+    Drain {
+        node: Name,
+    },
+    Undrain {
+        node: Name,
+    },
+    RollBack {
+        service: Name,
+        revision: u32,
+        data: bool,
+    },
+    Restore {
+        volume: Name,
+        member: Option<Name>,
+        snapshot: String,
+    },
+    /// To a release's definitions, or to a restore point with its data.
+    RollBackProject {
+        project: Name,
+        release: Option<u32>,
+        point: Option<String>,
+    },
 }
 
 /// What an action did, or would do.
@@ -41,8 +67,27 @@ impl Schema for Report {
 }
 
 impl Action {
-    pub(super) async fn run(self, client: &Client, dry_run: bool) -> Result<Report, ApiError> {
+    pub(super) async fn run(
+        self,
+        context: &Context,
+        timeout: Duration,
+        dry_run: bool,
+    ) -> Result<Report, ApiError> {
+        let client = &context.client(timeout);
         match self {
+            Self::RollBackProject { project, release: to, point } => {
+                let request =
+                    Rollback { project, to, data: point.is_some(), point, is_plan: dry_run };
+                let done =
+                    Box::pin(transfers::ask(context, |reply| Request::Rollback(request, reply)))
+                        .await?;
+                let lines = done.lines().into_iter().chain((!dry_run).then(|| done.text()));
+                Ok(Report {
+                    text: Vec::from_iter(lines).join("\n"),
+                    warnings: done.warnings,
+                    ..Report::default()
+                })
+            }
             // The API has no dry run for these.
             Self::Restart { .. } | Self::RollBack { .. } if dry_run => Ok(Report::default()),
             Self::Restart { service } => {

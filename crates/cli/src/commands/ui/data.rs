@@ -1,16 +1,22 @@
-//! The documents that the page reads. Nothing here changes the cluster, and the image is the only
-//! setting of a service whose value a read-only token gets.
+//! The documents that the page reads. Nothing here changes the cluster, and a read-only token gets no
+//! command, variable or secret of a service.
 
 use bytes::Bytes;
 use flocker_api::client::Client;
 use flocker_api::server::Role;
 use flocker_api::{
-    ApiError, EventQuery, Schema, ServiceReply, ServiceRequest, VolumeReply, VolumeRequest,
+    ApiError, EventQuery, HttpsRequest, Schema, ServiceReply, ServiceRequest, VolumeReply,
+    VolumeRequest,
 };
 use flocker_base::Name;
+use flocker_protocol::backup::{BackupRequest, Selection, Source};
+use flocker_protocol::messages::Request;
 use serde::Serialize;
 
 use super::{json, log, unexpected};
+use crate::commands::projects::lists::Jobs;
+use crate::commands::projects::{members, session};
+use crate::commands::{Context, READING, transfers};
 
 /// The most snapshots on a volume's timeline.
 const MAX_SNAPSHOTS: u32 = 500;
@@ -25,7 +31,8 @@ impl Schema for Permissions {
 }
 
 /// `path` is `/data/KIND`, followed by the names that this kind takes.
-pub(super) async fn read(client: &Client, path: &str, role: Role) -> Result<Bytes, ApiError> {
+pub(super) async fn read(context: &Context, path: &str, role: Role) -> Result<Bytes, ApiError> {
+    let client = &context.client(READING);
     let mut parts = path.strip_prefix("/data/").unwrap_or_default().split('/');
     let kind = parts.next().unwrap_or_default();
     let names = parts.map(Name::new).collect::<Result<Vec<_>, _>>();
@@ -35,6 +42,29 @@ pub(super) async fn read(client: &Client, path: &str, role: Role) -> Result<Byte
         ("status", []) => json(client.status_report().await?),
         ("names", []) => json(client.names().await?),
         ("backups", []) => json(client.backups().await?),
+        ("certificates", []) => {
+            let mut https = client.https(&HttpsRequest::Status).await?;
+            https.settings = None;
+            json(https)
+        }
+        ("node-usage", [node]) => json(client.node_usage(node).await?),
+        ("service-usage", [service]) => json(client.service_usage(service).await?),
+        ("history", [project]) => json(client.history(project).await?),
+        ("moves", [project]) => {
+            let mut log = client.audit().await?;
+            log.entries.retain(|entry| {
+                entry.project.as_ref() == Some(project) && entry.action.starts_with("move ")
+            });
+            log.entries.iter_mut().for_each(|entry| entry.origin.clear());
+            json(log)
+        }
+        ("stored-backups", [project]) => {
+            let selection = Selection { volume: None, project: Some(project.clone()) };
+            let request =
+                |reply| Request::Backup(BackupRequest::List(selection, Source::default(), reply));
+            json(Box::pin(transfers::ask(context, request)).await?)
+        }
+        ("jobs", [project]) => json(Box::pin(jobs(context, project)).await?),
         ("events", []) => {
             let mut list = client.events(&EventQuery::default()).await?;
             list.events.retain(|event| !event.is_detail());
@@ -64,6 +94,15 @@ pub(super) async fn read(client: &Client, path: &str, role: Role) -> Result<Byte
         }
         _ => Err(ApiError::not_found("page not found")),
     }
+}
+
+async fn jobs(context: &Context, project: &Name) -> Result<Jobs, ApiError> {
+    let all = context.client(READING).names().await?;
+    let own = all.projects.iter().filter(|own| own.name == *project);
+    let services: Vec<Name> =
+        own.flat_map(|own| own.services.values()).flat_map(|name| members(&all, name)).collect();
+    let inventory = session::inspect_with(context, services, false, Default::default()).await?;
+    Ok(Jobs::of(inventory))
 }
 
 async fn of_services(client: &Client, request: ServiceRequest) -> Result<Bytes, ApiError> {

@@ -1,7 +1,8 @@
-// The panels of the selected service (log, failures, revisions) and volume (snapshots, backups).
+// The panels of the selected service (graphs, log, failures, revisions) and volume (snapshots, backups).
 
 import { restore, rollBack } from "./actions.js";
 import { button, byId, element, mark, muted, size, span, table, time } from "./dom.js";
+import { graphs } from "./graphs.js";
 import { query, read, select } from "./store.js";
 
 const MAX_SNAPSHOT_ROWS = 5;
@@ -10,10 +11,10 @@ export const instancesOf = (service) => (service.instances ?? [service]).filter(
 export const nodesOf = (service) => [...new Set(instancesOf(service).map(({ node }) => node))];
 export const detailsOf = (service) => read(["service", service.name], 30000, JSON.stringify([service.state, instancesOf(service)]));
 
-const notice = ({ data, error }, empty) => element("p", error ? "bad" : "muted", error ?? (data ? empty : "Loading"));
+export const notice = ({ data, error }, empty) => element("p", error ? "bad" : "muted", error ?? (data ? empty : "Loading"));
 const bar = (tag, title, ...controls) => element("div", "bar", element(tag, "", title), controls);
 
-function panel(id, title, ...content) {
+export function panel(id, title, ...content) {
   const close = button("Close", () => select({ [id]: null }));
   return Object.assign(element("div", "panel", bar("h3", title, close), content), { id });
 }
@@ -53,6 +54,7 @@ export function servicePanel(service) {
   return panel(
     "logs",
     `Service ${service.label}`,
+    element("div", "", graphs("service", service.name)),
     log(service),
     failures.length > 0 && [bar("h4", "Failures"), table("", ["Time", "Node", "Count", "Cause"], failures, failureRow)],
     bar("h4", "Revisions"),
@@ -86,11 +88,17 @@ export function lastBackup(volume) {
   return mark(overdue ? "critical" : isSound ? "completed" : "warning", age_ms == null ? "none yet" : `${span(age_ms)} ago`);
 }
 
+// Such as `3,7d,4w`.
+function retention(keep) {
+  const periods = { "": "latest", h: "hourly", d: "daily", w: "weekly", m: "monthly", y: "yearly" };
+  return keep.replace(/(\d+)([hdwmy]?)/g, (_, count, unit) => `${count} ${periods[unit]}`).replaceAll(",", ", ");
+}
+
 function backups(volume) {
   const { repository, ...entry } = backupsOf(volume);
   if (!repository) return notice(entry, entry.data?.enabled ? "Off for this volume" : "Off: see 'flocker backup enable'");
   const checked = repository.checked_ms_ago == null ? "not yet" : `${span(repository.checked_ms_ago)} ago`;
-  const row = ({ bytes, every_ms, keep }) => [lastBackup(volume), bytes != null && size(bytes), span(every_ms), keep, checked];
+  const row = ({ bytes, every_ms, keep }) => [lastBackup(volume), bytes != null && size(bytes), span(every_ms), retention(keep), checked];
   const alone = volume.project && volume.key ? `-p ${volume.project} ${volume.key}` : `/${volume.name}`;
   // The members of a database cluster go back together.
   const [what, target] = volume.isInDatabaseCluster && volume.project ? ["its project", `-p ${volume.project}`] : ["it", alone];

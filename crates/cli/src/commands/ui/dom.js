@@ -17,6 +17,8 @@ export function element(tag, className, ...children) {
   return made;
 }
 
+export const failure = (what, { error }) => error && element("p", "warn", `Cannot read ${what}: ${error}`);
+
 export const button = (text, onclick, properties) => Object.assign(element("button", "", text), { onclick }, properties);
 
 // Changes only what differs, which keeps the focus, the selection and scroll positions.
@@ -30,7 +32,8 @@ function patch(parent, wanted) {
     const present = parent.childNodes[index];
     if (!present) parent.append(next);
     else if (!present.cloneNode().isEqualNode(next.cloneNode())) present.replaceWith(next);
-    else patch(Object.assign(present, { onclick: next.onclick }), next);
+    // A library owns the children of such an element.
+    else if (!present.dataset?.foreign) patch(Object.assign(present, { onclick: next.onclick }), next);
   }
   while (parent.childNodes.length > children.length) parent.lastChild.remove();
 }

@@ -1,10 +1,13 @@
 // Draws the cluster: problems, nodes, projects and events.
 
 import { drain, move, restart } from "./actions.js";
-import { detailsOf, instancesOf, lastBackup, nodesOf, servicePanel, volumePanel } from "./details.js";
+import { detailsOf, instancesOf, lastBackup, nodesOf, panel, servicePanel, volumePanel } from "./details.js";
 import { button, byId, element, isGood, limited, mark, muted, show, size, span, table, time } from "./dom.js";
+import { graphs, plotGraphs } from "./graphs.js";
 import { byProject } from "./projects.js";
+import { jobOf, routesOf, schedules } from "./routes.js";
 import { isAdmin, query, read, select, start, update } from "./store.js";
+import { timelinePanel } from "./timeline.js";
 
 const MAX_PROBLEMS = 10;
 const MAX_PROJECTS = 20;
@@ -35,6 +38,8 @@ function nodeLoad({ name, pool }, services) {
   return element("dl", "", figure("Services' CPU", cpu), figure("Memory", memory), figure("Disk", disk));
 }
 
+const toggle = (text, id, name) => button(text, () => select({ [id]: query.get(id) === name ? null : name }), { ariaPressed: query.get(id) === name, className: `open-${id}` });
+
 function nodeCard(node, { volumes, services }, isDense) {
   const replicaOf = (volume) => volume.replicas.find((replica) => replica.node === node.name);
   const masters = volumes.filter((volume) => volume.master === node.name);
@@ -46,7 +51,7 @@ function nodeCard(node, { volumes, services }, isDense) {
   return element(
     "div",
     isLive ? "node" : "node down",
-    element("div", "bar", title, node.witness && muted("witness"), node.availability && element("span", "warn", node.availability), drain(node)),
+    element("div", "bar", title, node.witness && muted("witness"), node.availability && element("span", "warn", node.availability), isLive && toggle("Graphs", "machine", node.name), drain(node)),
     isLive ? !node.witness && nodeLoad(node, services) : element("p", "bad", "Down", node.suspected_for_ms != null && ` for ${span(node.suspected_for_ms)}`),
     isDense || !isLive ? muted(`${masters.length} master, ${replicas.length} replica`) : limited([...masters, ...replicas], MAX_CHIPS, chip),
   );
@@ -57,13 +62,14 @@ function drawNodes(status) {
   const cards = (nodes) => element("div", "nodes", nodes.map((node) => nodeCard(node, status, shown.length > MAX_DETAILED_NODES)));
   const regions = [...Map.groupBy(shown, (node) => node.region)];
   const region = ([name, nodes]) => element("div", "region", regions.length > 1 && element("h3", "", name), cards(nodes));
-  show("nodes", heading("Nodes", shown), regions.map(region));
+  const selected = shown.find((node) => node.name === query.get("machine"));
+  show("nodes", heading("Nodes", shown), regions.map(region), selected && element("article", "", panel("machine", `Node ${selected.name}, the whole machine`, graphs("node", selected.name))));
 }
 
-function link(panel, { label, name, project }, parameters) {
+function link(id, { label, name, project }, parameters) {
   const open = () => {
-    select({ logs: null, snapshots: null, node: null, member: null, [panel]: name, project, ...parameters });
-    byId(panel)?.scrollIntoView({ block: "center" });
+    select({ logs: null, snapshots: null, node: null, member: null, [id]: name, project, ...parameters });
+    byId(id)?.scrollIntoView({ block: "center" });
   };
   return button(label, open, { className: "link" });
 }
@@ -75,10 +81,10 @@ function serviceRow(service, status) {
   return [
     link("logs", service),
     data?.definition[0]?.value ?? muted(data ? "process" : "–"),
-    mark(isShort ? "warning" : service.state, service.wanted > 1 ? `${service.state} ${ready}/${service.wanted}` : service.state),
+    service.state === "completed" && jobOf(service)?.runs.length === 0 ? muted("not run yet") : mark(isShort ? "warning" : service.state, service.wanted > 1 ? `${service.state} ${ready}/${service.wanted}` : service.state),
     ...usage(nodesOf(service), (instance) => instance.service === service.name),
     nodesOf(service).map((node) => element("span", "item", node)),
-    status.routes.filter((route) => route.service === service.name).map(({ route }) => element("div", "", route)),
+    routesOf(service, status),
     [restart(service), move(service, status)],
   ];
 }
@@ -92,19 +98,21 @@ function volumeRow(volume, status) {
   return [name, mark(volume.state), volume.master ?? "none", replicas.length > 0 ? replicas : "none", failover, lastBackup(volume)];
 }
 
-function projectCard({ name, services, volumes }, status) {
+function projectCard({ name, services, volumes, whole }, status) {
   // Two projects can share a volume.
-  const isSelected = (panel, record) => record.name === query.get(panel) && (query.get("project") ?? name) === name;
+  const isSelected = (id, record) => record.name === query.get(id) && (query.get("project") ?? name) === name;
   const service = services.find((record) => isSelected("logs", record));
   const volume = volumes.find((record) => isSelected("snapshots", record) && (query.get("member") ?? record.member) === record.member);
   return element(
     "article",
     "",
-    element("h2", "", name == null ? "Without a project" : [muted("Project "), name]),
+    element("div", "bar", element("h2", "", name == null ? "Without a project" : [muted("Project "), name]), name != null && toggle("Timeline", "timeline", name)),
+    element("div", "", name != null && query.get("timeline") === name && timelinePanel(whole)),
     element("div", "", table("services", ["Service", "Image", "Health", "CPU", "Memory", "Nodes", "Routes", ""], services, (row) => serviceRow(row, status))),
     element("div", "", service && servicePanel(service)),
     element("div", "", table("volumes", ["Volume", "State", "Master", "Replicas", "Fails over", "Last backup"], volumes, (row) => volumeRow(row, status))),
     element("div", "", volume && volumePanel(volume)),
+    element("div", "", schedules(name, services)),
   );
 }
 
@@ -114,7 +122,7 @@ function drawProjects(status, names) {
   const ordered = (items, test) => (items.length > MAX_PROJECTS ? worstFirst(items, test) : items);
   const filter = (records, nodes) => ordered(records.filter((record) => matches(record.project, record.name, record.label, ...nodes(record))), isWell);
   const projects = byProject(status, names.projects)
-    .map(({ name, services, volumes }) => ({ name, services: filter(services, nodesOf), volumes: filter(volumes, ({ replicas }) => replicas.map(({ node }) => node)) }))
+    .map(({ name, services, volumes }) => ({ name, whole: { name, services, volumes }, services: filter(services, nodesOf), volumes: filter(volumes, ({ replicas }) => replicas.map(({ node }) => node)) }))
     .filter(({ services, volumes }) => services.length + volumes.length > 0);
   const sorted = ordered(projects, ({ services, volumes }) => [...services, ...volumes].every(isWell));
   const empty = byId("filter").value ? "No service or volume matches the filter." : "Nothing is deployed. Run 'flocker deploy' beside a Compose file.";
@@ -154,6 +162,7 @@ function draw() {
   if (names.data) drawProjects(status, names.data);
   const shown = (events.data?.events ?? []).filter(({ subject, text }) => matches(subject, text)).reverse();
   show("events", heading("Events", shown), table("events", ["Time", "Event"], shown, ({ at, text }) => [time(at), text], MAX_EVENTS));
+  plotGraphs();
 }
 
 byId("filter").addEventListener("input", update);

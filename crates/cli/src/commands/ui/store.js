@@ -3,6 +3,8 @@
 // Browsers open six connections to a server, and an action needs one.
 const MAX_REQUESTS = 4;
 const RETRY_MS = 2000;
+// A document that is rarely fetched is costly, so it is also rarely retried.
+const retryMs = (maxAgeMs) => (Number.isFinite(maxAgeMs) ? Math.max(RETRY_MS, maxAgeMs / 10) : RETRY_MS);
 
 const entries = new Map();
 const wanted = new Map();
@@ -44,13 +46,13 @@ export function update() {
   wanted.clear();
   draw();
   for (const path of entries.keys()) if (!wanted.has(path)) entries.delete(path);
-  // Details of services are many and costly for the agent, so they come last and one at a time.
-  const isDetail = (path) => path.startsWith("service/");
+  // Details of services and jobs are many and costly for the agent, so they come last and one at a time.
+  const isDetail = (path) => /^(service|jobs)\//.test(path);
   const loadsDetail = () => [...entries].some(([path, entry]) => entry.isLoading && isDetail(path));
   const byUrgency = ([a], [b]) => isDetail(a) - isDetail(b) || entries.get(a).at - entries.get(b).at || 0;
   for (const [path, { maxAgeMs, version }] of [...wanted].sort(byUrgency)) {
     const entry = entries.get(path);
-    const isDue = entry.version !== version || performance.now() - entry.at >= (entry.error ? RETRY_MS : maxAgeMs);
+    const isDue = entry.version !== version || performance.now() - entry.at >= (entry.error ? retryMs(maxAgeMs) : maxAgeMs);
     const hasTurn = requests < MAX_REQUESTS && !(isDetail(path) && loadsDetail());
     if (isDue && hasTurn && !entry.isLoading && !document.hidden) load(path, entry, version);
   }
