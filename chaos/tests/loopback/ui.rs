@@ -95,8 +95,16 @@ async fn act(mesh: &Mesh, page: &mut Browser) -> Result<()> {
 }
 
 async fn timeline_routes_and_graphs(mesh: &Mesh, page: &mut Browser) -> Result<()> {
-    page.until("$('.services a').href === 'http://db.test/private'").await?;
-    page.shows(".services [data-label=Routes]", "only from 192.0.2.0/24").await?;
+    page.until("$('.services a').href === 'http://db.test/'").await?;
+    // Only a container's routes can have rules, and this cluster has no Docker.
+    let status = serde_json::json!({
+        "routes": [{"route": "javascript:a", "service": "db"}],
+        "route_rules": {"javascript:a": {"redirect": {"to": MARKUP}}},
+    });
+    let drawn =
+        format!("import('/routes.js').then((it) => it.routesOf({{name: 'db'}}, {status})[0])");
+    let is_text = format!("!row.querySelector('a, img') && row.textContent.endsWith({MARKUP:?})");
+    page.until(&format!("{drawn}.then((row) => {is_text})")).await?;
     page.click(".open-machine").await?;
     page.until("$('#machine .graph canvas').width > 0").await?;
 
@@ -145,7 +153,7 @@ async fn deploy(mesh: &Mesh, word: &str) -> Result<()> {
     environment: {{WORD: '{word} {MARKUP}'}}
     volumes: ['data:/data']
     deploy: {{update_config: {{monitor: 1s}}}}
-    x-flocker: {{health: /healthz, routes: [{{url: 'http://db.test/private', allow: [192.0.2.0/24]}}]}}
+    x-flocker: {{health: /healthz, routes: ['http://db.test']}}
 volumes:
   data: {{x-flocker: {{replicas: 1, remote-replicas: 0}}}}
 "
