@@ -18,8 +18,8 @@ use crate::rpc::{Reply, Request};
 
 /// Between the two looks.
 const SPAN: Duration = Duration::from_millis(500);
-/// Services looked at at the same time: each is a question to Docker.
-const AT_ONCE: usize = 8;
+/// Instances that are read at the same time. Docker can take a second to answer for each.
+const AT_ONCE: usize = 64;
 /// Time for a node to look at all of its own.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 
