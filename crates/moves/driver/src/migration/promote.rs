@@ -22,6 +22,8 @@ use super::pinned::{self, EmptyPaths};
 
 /// How long the answer may wait for the service to serve here.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for the new master's announcement to reach the node that has forwarded the request.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for another node to do all of it.
 pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(50);
 
@@ -45,6 +47,7 @@ pub async fn run_with(
     if store == cx.me {
         return here_with(cx, request, empty).await;
     }
+    let id = lookup::volume_named(&view, &request.volume).map(|volume| volume.spec.id);
     let request = PromoteRequest { node: None, ..request };
     // A node of release 0.4 checks no host path, and knows only the plain request.
     let checks_paths = !lacks(cx, store, Capability::HostPaths);
@@ -58,7 +61,12 @@ pub async fn run_with(
         call_peer(cx, store, &Request::Promote(request), RPC_TIMEOUT).await
     };
     match reply? {
-        Reply::Promoted(promoted) => Ok(promoted),
+        Reply::Promoted(promoted) => {
+            // The caller's next command is planned with this node's map.
+            let is_known = || cx.placement(id?).filter(|placement| placement.holder == store);
+            cx.map_changes().until(ANNOUNCEMENT_TIMEOUT, is_known).await;
+            Ok(promoted)
+        }
         other => Err(ApiError::internal(format!("unexpected response: {other:?}"))),
     }
 }
