@@ -275,7 +275,7 @@ async fn each_mistake_is_one_line_that_says_what_to_do() {
         (
             &["stauts"],
             2,
-            "error: unrecognized subcommand 'stauts'; some similar subcommands exist: 'https', 'restart', 'start', 'status', 'stats'; see 'flocker --help'",
+            "error: unrecognized subcommand 'stauts'; some similar subcommands exist: 'https', 'audit', 'restart', 'start', 'status', 'stats'; see 'flocker --help'",
         ),
         (
             &["deploy", "nope.yaml"],
