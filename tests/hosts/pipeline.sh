@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/CI.md as an ordinary user who has a token, a Docker of its own and no SSH.
 # Needs: --hosts 4 --images busybox
+# shellcheck disable=SC2016 # Other shells expand the commands in single quotes.
 # shellcheck source=tests/hosts/prelude.bash
 . "$(dirname "$0")/prelude.bash"
 
