@@ -10,7 +10,7 @@ use flocker_manifest::loader::{self, Loaded, Options};
 use flocker_model::ServiceSpec;
 use flocker_placement::allocate::Candidate;
 use flocker_plan::deploy::project::history::History;
-use flocker_plan::deploy::project::{Mesh, resolve_after};
+use flocker_plan::deploy::project::{Mesh, Scope, resolve_after};
 use flocker_plan::deploy::{self, Plan, placing::Placer};
 use flocker_plan::image_layout::ImageLayout;
 
@@ -82,8 +82,9 @@ impl Records {
     /// Plans a deployment, and writes its records.
     fn deploy(&mut self, request: &ProjectRequest) -> Result<Plan, String> {
         let images = [(PUBLIC_IMAGE.to_owned(), Ok(ImageLayout::default()))].into();
-        let resolution = resolve_after(self.history.as_ref(), request, &self.mesh, &images)
-            .map_err(|error| error.message)?;
+        let resolution =
+            resolve_after(self.history.as_ref(), request, &self.mesh, &images, Scope::Cluster)
+                .map_err(|error| error.message)?;
         let resolved = resolution.resolved;
         let existing = &mut self.mesh.existing;
         let placer = Placer::plain(&[1, 2, 3].map(node));

@@ -55,8 +55,14 @@ pub struct Mesh {
     pub projects: Vec<ProjectSpec>,
     /// A node that runs services and cannot read container options, if there is one.
     pub old_node: Option<Name>,
-    /// Whether the deployer is limited to its projects. New names then begin with the project's, and nothing is adopted.
-    pub is_confined: bool,
+}
+
+/// How much of the mesh a deployment may touch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Cluster,
+    /// New names begin with the project's, and nothing is adopted.
+    Project,
 }
 
 /// A project with mesh-wide names.
@@ -89,6 +95,7 @@ pub struct Resolution {
 struct Resolver<'a> {
     request: &'a ProjectRequest,
     mesh: &'a Mesh,
+    scope: Scope,
     history: &'a History,
     record: ProjectSpec,
     /// What each service mounted before this deployment.
@@ -113,7 +120,7 @@ pub fn resolve(
     mesh: &Mesh,
     images: &ImageVolumes,
 ) -> Result<Resolved, ApiError> {
-    resolve_after(None, request, mesh, &image_volumes::layouts(images))
+    resolve_after(None, request, mesh, &image_volumes::layouts(images), Scope::Cluster)
         .map(|resolution| resolution.resolved)
 }
 
@@ -123,6 +130,7 @@ pub fn resolve_after(
     request: &ProjectRequest,
     mesh: &Mesh,
     images: &Images,
+    scope: Scope,
 ) -> Result<Resolution, ApiError> {
     let name = &request.project.name;
     let record = mesh.projects.iter().find(|it| it.name == *name).cloned();
@@ -134,6 +142,7 @@ pub fn resolve_after(
     let mut resolver = Resolver {
         request,
         mesh,
+        scope,
         history,
         mounted: mounts::deployed(&record, mesh, history),
         record,
@@ -223,7 +232,7 @@ impl<'a> Resolver<'a> {
 
     /// Whether to adopt records of no project, if that is decided. A clone never does.
     fn adopts(&self) -> Option<bool> {
-        if self.record.cloned_from.is_some() || self.mesh.is_confined {
+        if self.record.cloned_from.is_some() || self.scope == Scope::Project {
             Some(false)
         } else {
             self.request.adopt

@@ -8,7 +8,7 @@ use flocker_base::Name;
 use flocker_documents::ApiError;
 
 use super::super::bad;
-use super::Resolver;
+use super::{Resolver, Scope};
 
 /// The longest generated name. It leaves room for the number of a set's member.
 const MAX_GENERATED: usize = Name::MAX_LEN - "-1000".len();
@@ -68,7 +68,7 @@ impl<'a> Resolver<'a> {
         let generated = [fit(&qualified), hashed(&qualified)];
         let generated = generated.iter().filter_map(|text| text.parse::<N>().ok());
         let generated = generated.filter(|name| !in_file.contains(&name));
-        let plain = (!self.mesh.is_confined).then(|| key.clone());
+        let plain = (self.scope == Scope::Cluster).then(|| key.clone());
         for name in plain.into_iter().chain(generated) {
             let adopted = match usage(&name) {
                 _ if table.values().any(|it| *it == name) => continue,
@@ -78,7 +78,7 @@ impl<'a> Resolver<'a> {
             };
             // A clone is expected to have names of its own.
             let is_news =
-                name != *key && self.request.clone_from.is_none() && !self.mesh.is_confined;
+                name != *key && self.request.clone_from.is_none() && self.scope == Scope::Cluster;
             let warning = is_news.then(|| match usage(key) {
                 Usage::Owned(other) => format!(
                     "{kind} {key} is named {name}, because project {other} has its own {key}; to \

@@ -70,7 +70,7 @@ pub(super) fn mesh(cx: &Context, keeps: impl Fn(&Name) -> bool) -> Mesh {
         }
     }
     let secrets = view.secrets().map(|it| it.spec.name.clone()).collect();
-    Mesh { existing, secrets, projects, old_node: old_node(cx), is_confined: false }
+    Mesh { existing, secrets, projects, old_node: old_node(cx) }
 }
 
 pub fn names(cx: &Context) -> ClusterNames {
@@ -140,7 +140,6 @@ impl<'a> Setting<'a> {
         let is_nameless = !project.explicit_name && view.project(&project.name).is_none();
         let is_adopter = request.clone_from.is_none() && request.adopt.unwrap_or(is_nameless);
         let mut mesh = mesh(cx, |name| !is_adopter || *name == project.name);
-        mesh.is_confined = origin.confinement.is_some();
         // Plans and checks come before the operation that stores the repair.
         if let Some(repaired) = origins::repaired_record(&view, &project.name)
             && let Some(own) = mesh.projects.iter_mut().find(|own| own.name == project.name)
@@ -178,8 +177,12 @@ impl<'a> Setting<'a> {
             ];
             needs.into_iter().flatten().try_for_each(|need| capabilities::require(cx, need))?;
         }
+        let scope = match self.origin.confinement {
+            Some(_) => project::Scope::Project,
+            None => project::Scope::Cluster,
+        };
         let mut resolution =
-            project::resolve_after(self.history.as_ref(), request, &self.mesh, images)?;
+            project::resolve_after(self.history.as_ref(), request, &self.mesh, images, scope)?;
         if let Some((rights, ports)) = self.origin.confinement {
             Admission { rights, view: &cx.map_view(), ports }
                 .check_resolved(&resolution, images)?;

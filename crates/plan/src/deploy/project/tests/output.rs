@@ -12,7 +12,7 @@ use crate::deploy::project::history::History;
 use crate::deploy::project::mounts::MountChange;
 use crate::deploy::project::rules::rules;
 use crate::deploy::project::{
-    ImageVolumes, Mesh, Resolution, application, differences, endpoints, image_volumes,
+    ImageVolumes, Mesh, Resolution, Scope, application, differences, endpoints, image_volumes,
     resolve_after, unit,
 };
 use crate::deploy::tests::nodes;
@@ -368,8 +368,13 @@ impl Transcript {
         let containers = drafts.filter_map(|draft| draft.engine.container());
         let images: ImageVolumes =
             containers.map(|container| (container.image.clone(), Ok(Vec::new()))).collect();
-        let mut resolution =
-            resolve_after(history, request, &self.mesh, &image_volumes::layouts(&images))?;
+        let mut resolution = resolve_after(
+            history,
+            request,
+            &self.mesh,
+            &image_volumes::layouts(&images),
+            Scope::Cluster,
+        )?;
         resolution.history.directory = Some(Self::DIRECTORY.to_owned());
         let resolved = &mut resolution.resolved;
         resolved.warnings.extend(warning);
