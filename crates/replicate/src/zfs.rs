@@ -64,7 +64,7 @@ use changes::Written;
 use flocker_base::sync::locked;
 use pool::{Abilities, Pool};
 use program::Programs;
-use record::{Live, Record};
+use record::Record;
 use volume::{Volume, record_path};
 
 /// What marks the dataset as ours: the folder that its volumes' records lie in.
@@ -381,11 +381,7 @@ impl Backend for ZfsBackend {
     }
 
     fn live(&self, volume: VolumeId) -> Result<Option<PathBuf>> {
-        let volume = self.volume(volume)?;
-        match volume.now()?.record.live {
-            Live::Writable { dataset } => volume.mount(dataset).map(Some),
-            Live::Standing => Ok(None),
-        }
+        self.volume(volume)?.live()
     }
 
     fn demote(&self, volume: VolumeId, keep: &Keep) -> Result<Option<BranchInfo>> {

@@ -32,7 +32,7 @@ impl Volume {
             let newest = newest.head.epoch;
             return Err(BackendError::StaleEpoch { volume: self.id, epoch, newest });
         }
-        self.mount(dataset)?;
+        self.mount(&mut work, dataset)?;
         let mut info = self.measure()?.snapshot(self.id, base, (epoch, guid), taken_at);
         // A place in the history is never given twice, whatever was destroyed by hand.
         if let Some(last) = now.record.lineage(&now.line()).last() {
@@ -68,7 +68,7 @@ impl Volume {
         };
         let (_, target) = now.anywhere(&to)?;
         let newest = now.newest();
-        self.mount(dataset)?;
+        self.mount(&mut work, dataset)?;
         let size = self.measure()?;
         self.unmount(dataset)?;
         self.keep(&mut work, dataset, keep, size, true)?;

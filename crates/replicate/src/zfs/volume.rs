@@ -222,7 +222,7 @@ impl Volume {
             if base != newest.as_ref().map(|info| info.guid) {
                 return Err(self.superseded(newest.as_ref()));
             }
-            return self.mount(dataset);
+            return self.mount(&mut work, dataset);
         }
         let dataset = match newest {
             Some(newest) => self.ground_untouched(&mut work, &newest)?,
@@ -244,11 +244,27 @@ impl Volume {
             self.enforce(dataset, record.limit_bytes);
         }
         self.commit(work, record)?;
-        self.mount(dataset)
+        self.mount(work, dataset)
     }
 
-    /// Has the writable dataset mounted, which it is not after a reboot, and answers where.
-    pub(crate) fn mount(&self, dataset: u32) -> Result<PathBuf> {
+    /// The live directory, if the volume is writable. It waits for other work only if it has to mount.
+    pub(crate) fn live(&self) -> Result<Option<PathBuf>> {
+        if self.now()?.record.live == Live::Standing {
+            return Ok(None);
+        }
+        if is_mounted(&self.path())? {
+            return Ok(Some(self.path()));
+        }
+        let mut work = self.work();
+        match self.look(&mut work)?.record.live {
+            Live::Writable { dataset } => self.mount(&mut work, dataset).map(Some),
+            Live::Standing => Ok(None),
+        }
+    }
+
+    /// Mounts the writable dataset, unless it is mounted, and returns its directory. It needs the lock, because setting
+    /// the mount point would undo another thread's mount, and leave that thread's service an empty directory.
+    pub(crate) fn mount(&self, _work: &mut Work<'_>, dataset: u32) -> Result<PathBuf> {
         let path = self.path();
         if !is_mounted(&path)? {
             let (name, mountpoint) =
@@ -408,7 +424,7 @@ impl Volume {
         let mut work = self.work();
         let now = self.look(&mut work)?;
         let Live::Writable { dataset } = now.record.live else { return Ok(None) };
-        self.mount(dataset)?;
+        self.mount(&mut work, dataset)?;
         let size = self.measure()?;
         // Nobody can write between the look at what is there and its end.
         self.unmount(dataset)?;
@@ -424,7 +440,7 @@ impl Volume {
     pub(crate) fn branch(&self, keep: &Keep) -> Result<Option<BranchInfo>> {
         let mut work = self.work();
         let Live::Writable { dataset } = self.look(&mut work)?.record.live else { return Ok(None) };
-        self.mount(dataset)?;
+        self.mount(&mut work, dataset)?;
         let size = self.measure()?;
         self.keep(&mut work, dataset, keep, size, false)
     }
