@@ -19,8 +19,10 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use flocker_base::ServiceId;
+use flocker_base::sync::locked;
 use rustix::process::{Pid, Signal};
 
 use super::ProcessGroup;
@@ -137,17 +139,29 @@ impl Cgroups {
     pub fn enclose_attendant(&self, group: &ProcessGroup) -> io::Result<Cgroup> {
         let cgroup = self.named(group);
         let attendant = cgroup.inner(ATTENDANT);
+        let _no_removal = locked(&PARENT);
         let made = attendant
             .create_with(group.leader)
             .and_then(|()| fs::create_dir(cgroup.container_box().folder));
         made.inspect_err(|_why| cgroup.remove()).map(|()| cgroup)
     }
 
-    /// Takes the folder away once it has no group any more.
+    /// Removes the guard's directory from every hierarchy, unless it still has a group.
     pub fn close(&self) {
-        fs::remove_dir(&self.folder).ok();
+        let _no_start = locked(&PARENT);
+        if fs::remove_dir(&self.folder).is_err() && self.folder.exists() {
+            return;
+        }
+        let path = Path::new(TOP).join(format!("{}.slice", self.stem));
+        for mount in mounts::read().iter().flat_map(|mounts| mounts::all(mounts)) {
+            fs::remove_dir(mount.join(&path)).ok();
+        }
     }
 }
+
+/// Held to create a container's group, and to remove the guard's directory. The container runtime creates that
+/// directory in the other hierarchies, and fails if it is removed before the container's group is in it.
+static PARENT: Mutex<()> = Mutex::new(());
 
 /// Another start may take an empty folder away while this one needs it.
 fn make(folder: &Path) -> io::Result<()> {
@@ -381,8 +395,8 @@ impl Cgroup {
             for inner in fs::read_dir(&folder).into_iter().flatten().flatten() {
                 fs::remove_dir(inner.path()).ok();
             }
-            // Other hierarchies have nothing but what led to it.
-            folder.ancestors().take(3).take_while(|f| fs::remove_dir(f).is_ok()).for_each(drop);
+            // The box and this group. Another container may be about to start in the guard's directory above them.
+            folder.ancestors().take(2).take_while(|f| fs::remove_dir(f).is_ok()).for_each(drop);
         }
         self.remove();
     }

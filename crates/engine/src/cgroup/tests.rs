@@ -138,3 +138,32 @@ fn concurrent_users_find_the_same_hierarchy_as_root() {
         }
     });
 }
+
+#[test]
+fn forgetting_a_container_keeps_the_directory_in_which_another_is_about_to_start() {
+    let guard = tempfile::tempdir().expect("a folder");
+    for cgroups in usable(guard.path()) {
+        let [(mut first, old), (mut second, new)] = [family(), family()]
+            .map(|(child, group)| (child, cgroups.enclose_attendant(&group).expect("encloses")));
+        let _ended = [Ended(old.clone()), Ended(new.clone())];
+        let end = |child: &mut Child, cgroup: &Cgroup| {
+            until("killed", || {
+                cgroup.kill().expect("kills");
+                child.try_wait().expect("asks").is_some() && cgroup.is_empty()
+            });
+            cgroup.forget_container();
+            cgroups.close();
+        };
+        // As the container runtime does, in every hierarchy.
+        let all: Vec<_> = mounts::all(&mounts::read().expect("reads")).collect();
+        let boxed = old.container_box().path();
+        let boxes: Vec<_> = all.iter().map(|mount| mount.join(&boxed[1..])).collect();
+        boxes.iter().for_each(|path| fs::create_dir_all(path).expect("creates"));
+        let parents = || boxes.iter().map(|path| path.ancestors().nth(2).expect("has a parent"));
+
+        end(&mut first, &old);
+        assert!(parents().all(Path::exists));
+        end(&mut second, &new);
+        assert!(!parents().any(Path::exists));
+    }
+}
