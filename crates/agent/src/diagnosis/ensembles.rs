@@ -36,7 +36,7 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
                 None => risk(cx, &view, &name, &all, status),
             };
             found.extend(risk.map(|risk| risk.caused_by(causes)));
-            found.extend(stalled_update(&view, &name, &all));
+            found.extend(stalled_update(cx, &view, &name, &all));
         }
     }
     super::pairs::examine(cx, status, found);
@@ -115,14 +115,32 @@ fn about_volume(
     }
 }
 
-/// An update takes no majority, so it can wait for a member that an operator has stopped.
-fn stalled_update(view: &MapView, name: &str, all: &[&ServiceSpec]) -> Option<Finding> {
-    let stopped = &all.iter().find(|member| member.stopped)?.name;
+/// An update never stops a majority, so it can wait for a member that is stopped, or whose node is down.
+fn stalled_update(
+    cx: &Context,
+    view: &MapView,
+    name: &str,
+    all: &[&ServiceSpec],
+) -> Option<Finding> {
+    let dead_node = |member: &ServiceSpec| {
+        master_of(view, member.volume_id()?).filter(|node| !cx.is_live(*node))
+    };
+    let is_absent = |member: &ServiceSpec| member.stopped || dead_node(member).is_some();
+    let absent =
+        all.iter().filter(|member| is_absent(member)).min_by_key(|member| !member.stopped)?;
     let waiting =
-        all.iter().find(|member| !member.stopped && updates::pending(view, member).is_some())?;
-    let text = format!("the update of {name} is unfinished, and its member {stopped} is stopped");
-    let stalled = Finding::warning(Kind::UpdateStalled.of_service(&waiting.name), text);
-    Some(stalled.command(format!("flocker service start /{stopped}")))
+        all.iter().find(|member| !is_absent(member) && updates::pending(view, member).is_some())?;
+    let stalled = |state: &str| {
+        let text = format!(
+            "the update of {name} is unfinished, and its member {} is {state}",
+            absent.name
+        );
+        Finding::warning(Kind::UpdateStalled.of_service(&waiting.name), text)
+    };
+    Some(match dead_node(absent).filter(|_| !absent.stopped) {
+        Some(node) => stalled("down").caused_by([Kind::NodeDown.of_node(&cx.name_of(node))]),
+        None => stalled("stopped").command(format!("flocker service start /{}", absent.name)),
+    })
 }
 
 /// Whether one failure can take the majority, or both members of a pair that needs none.
