@@ -1,22 +1,27 @@
-//! Finds the changes of this release that need action in one cluster. `docs/UPGRADING.md` opens with the same
-//! changes. It only reads, with requests that release 0.3 answers, and says what it could not check.
+//! Finds the changes since a cluster's release that need action in it. It only reads, with requests that
+//! release 0.3 answers, and says what it could not check.
+
+mod changes;
 
 use std::collections::BTreeSet;
 
 use flocker_api::client::Client;
-use flocker_api::{ApiError, NotifyRequest, ReceiverKind, ServiceReply, ServiceRequest, Setting};
+use flocker_api::{
+    ApiError, NotifyRequest, ReceiverKind, ServiceDetails, ServiceReply, ServiceRequest, Setting,
+};
 use flocker_base::Name;
 use flocker_model::{ProjectSpec, PublishedPort, Transport};
 use serde::Serialize;
 
+use self::changes::{Change, GAPS, RELEASES};
 use super::machine::is_older;
 use super::plan::{Fleet, Pending};
 use crate::commands::node_add::survey::Survey;
 use crate::render::values::clean;
 
-/// The release that made these changes, and the one before it.
-const RELEASE: &str = "0.4.0";
-const PREVIOUS_RELEASE: &str = "0.3.0";
+const RELEASE: &str = RELEASES[RELEASES.len() - 1].0;
+/// The changes up to this release are not checked.
+const FIRST_CHECKED_FROM: &str = "0.3.0";
 /// The text names so many subjects of a change. JSON has all.
 const MAX_NAMED: usize = 8;
 
@@ -28,96 +33,29 @@ pub(super) struct Action {
     advice: &'static str,
 }
 
-struct Change {
-    name: &'static str,
-    advice: &'static str,
-    affects: fn(&Facts) -> BTreeSet<String>,
-}
-
-const CHANGES: [Change; 9] = [
-    Change {
-        name: "configuration",
-        advice: "Quotes, trailing comments and CR line ends in flocker.conf are read differently. \
-            Compare 'flocker config show' of both releases.",
-        affects: |facts| facts.nodes(|node| node.get("quoted").is_some()),
-    },
-    Change {
-        name: "log-driver",
-        advice: "Containers without 'logging' will use Docker's default log driver. In daemon.json, \
-            set 'max-size' in 'log-opts', or make a driver that needs a server asynchronous.",
-        affects: |facts| {
-            let is_used = facts.containers.iter().any(|one| one.get("docker.LogConfig").is_none());
-            facts.nodes(|node| match node.get("log-driver") {
-                None | Some("local" | "journald" | "none") => false,
-                Some("json-file") => is_used && node.get("log-limit").is_none(),
-                Some(_) => is_used,
-            })
-        },
-    },
-    Change {
-        name: "client-address",
-        advice: "These web servers will see their clients' addresses instead of a private proxy. \
-            Check their access rules and trusted proxies.",
-        affects: |facts| {
-            let found =
-                facts.containers.iter().filter(|one| one.will_see_clients(&facts.http_ports));
-            found.map(|one| one.name.clone()).collect()
-        },
-    },
-    Change {
-        name: "docker-networks",
-        advice: "Services will join Docker's networks of these names, and reach the containers on \
-            them. Rename a network that must stay apart.",
-        affects: |facts| {
-            let is_dockers = |name: &&String| {
-                facts.nodes.iter().any(|(_, node)| node.get(&format!("network/{name}")).is_some())
-            };
-            facts.networks.iter().filter(is_dockers).cloned().collect()
-        },
-    },
-    Change {
-        name: "https-proxy",
-        advice: "Alerts and certificate orders will use the agent's HTTPS_PROXY. \
-            List exceptions in NO_PROXY.",
-        affects: |facts| facts.nodes(|node| node.get("proxy").is_some()),
-    },
-    Change {
-        name: "webhooks",
-        advice: "Alerts have other texts and ids. Match 'kind' and 'subject', and add a monitoring \
-            service again to make it a heartbeat.",
-        affects: |facts| facts.webhooks.clone(),
-    },
-    Change {
-        name: "restores",
-        advice: "A project's restore will return it to one point in time, and a copy made with \
-            --as is isolated. Check scripts that run 'flocker backup restore'.",
-        affects: |facts| facts.backed_up_projects.clone(),
-    },
-    Change {
-        name: "earlier-release",
-        advice: "These nodes are older than 0.3.0. The changes up to that release are not checked: \
-            read them too.",
-        affects: |facts| facts.earlier.clone(),
-    },
-    Change {
-        name: "not-checked",
-        advice: "This could not be read, so other changes may apply too.",
-        affects: |facts| facts.unread.clone(),
-    },
-];
-
 #[derive(Default)]
 struct Facts {
+    /// The releases that at least one node does not have yet.
+    ahead: BTreeSet<&'static str>,
     /// The nodes to upgrade, with the output of the step `survey`.
     nodes: Vec<(String, Survey)>,
-    /// Those from before the previous release.
+    /// Those from before [`FIRST_CHECKED_FROM`].
     earlier: BTreeSet<String>,
     http_ports: Vec<u16>,
     containers: Vec<Container>,
+    services: Vec<Service>,
     networks: BTreeSet<String>,
     webhooks: BTreeSet<String>,
     backed_up_projects: BTreeSet<String>,
     unread: BTreeSet<String>,
+}
+
+/// A container or a plain process.
+#[derive(Default)]
+struct Service {
+    name: String,
+    has_volume: bool,
+    dependencies: Vec<String>,
 }
 
 #[derive(Default)]
@@ -142,7 +80,9 @@ pub(super) async fn find(fleet: &Fleet, pending: &[Pending<'_>]) -> Option<Vec<A
         });
         let survey = Survey::parse(&survey);
         facts.unread.extend(survey.get("unread").map(|what| format!("{what} on {name}")));
-        facts.earlier.extend(is_before(next, PREVIOUS_RELEASE).then(|| name.clone()));
+        facts.earlier.extend(is_before(next, FIRST_CHECKED_FROM).then(|| name.clone()));
+        let releases = RELEASES.iter().map(|(release, _)| *release);
+        facts.ahead.extend(releases.filter(|release| is_before(next, release)));
         facts.http_ports.extend(next.node.http.map(|address| address.port()));
         facts.nodes.push((name, survey));
     }
@@ -159,9 +99,9 @@ pub(super) async fn find(fleet: &Fleet, pending: &[Pending<'_>]) -> Option<Vec<A
 
 pub(super) fn describe(actions: &[Action]) -> String {
     let mut lines = vec![if actions.is_empty() {
-        format!("none of the changes in {RELEASE} that need action affects this cluster")
+        format!("none of the changes up to {RELEASE} that need action affects this cluster")
     } else {
-        format!("changes in {RELEASE} that need action in this cluster (see docs/UPGRADING.md):")
+        format!("changes up to {RELEASE} that need action in this cluster (see docs/UPGRADING.md):")
     }];
     for Action { change, affects, advice } in actions {
         let mut named: Vec<String> = affects.iter().take(MAX_NAMED).map(|one| clean(one)).collect();
@@ -175,7 +115,9 @@ pub(super) fn describe(actions: &[Action]) -> String {
 
 impl Facts {
     fn actions(&self) -> Vec<Action> {
-        let all = CHANGES.iter().map(|change| Action {
+        let ahead = RELEASES.iter().filter(|(release, _)| self.ahead.contains(release));
+        let changes = ahead.flat_map(|(_, changes)| *changes).chain(&GAPS);
+        let all = changes.map(|change: &Change| Action {
             change: change.name,
             affects: (change.affects)(self),
             advice: change.advice,
@@ -188,10 +130,48 @@ impl Facts {
         affected.map(|(name, _)| name.clone()).collect()
     }
 
+    /// The services that depend on one with a volume, directly or through others.
+    fn dependants(&self) -> BTreeSet<String> {
+        let with_volume = self.services.iter().filter(|service| service.has_volume);
+        let mut next: Vec<&String> = with_volume.map(|service| &service.name).collect();
+        let mut found = BTreeSet::new();
+        while let Some(dependency) = next.pop() {
+            for service in &self.services {
+                if service.dependencies.contains(dependency) && found.insert(service.name.clone()) {
+                    next.push(&service.name);
+                }
+            }
+        }
+        found
+    }
+
+    /// The URLs of the routes that have one of these rules.
+    fn routes_with(&self, keys: &[&str]) -> BTreeSet<String> {
+        let is_wanted = |rule: &str| rule.split(' ').next().is_some_and(|key| keys.contains(&key));
+        let settings = self.containers.iter().flat_map(|container| &container.definition);
+        let settings = settings.filter(|setting| setting.value.split("; ").any(is_wanted));
+        settings
+            .filter_map(|setting| setting.name.strip_prefix("route "))
+            .map(str::to_owned)
+            .collect()
+    }
+
     async fn read_cluster(&mut self, client: &Client) -> Result<(), ApiError> {
         let projects = client.projects().await?.projects;
         for service in client.services().await?.services {
-            self.containers.extend(Container::read(client, &service.name, &projects).await?);
+            let show = ServiceRequest::Show { service: service.name.clone() };
+            let ServiceReply::Details(details) = client.service(&show, |_| {}).await? else {
+                return Err(ApiError::internal("unexpected response from the agent"));
+            };
+            let settings = details.definition.iter();
+            let dependencies =
+                settings.filter_map(|setting| setting.name.strip_prefix("depends_on."));
+            self.services.push(Service {
+                name: service.name.to_string(),
+                has_volume: details.volume.is_some(),
+                dependencies: dependencies.map(str::to_owned).collect(),
+            });
+            self.containers.extend(Container::of(&service.name, *details, &projects));
         }
         let endpoints = projects.iter().flat_map(|project| project.endpoints.values());
         self.networks = endpoints.flat_map(|one| one.networks.keys().cloned()).collect();
@@ -211,15 +191,7 @@ impl Facts {
 
 impl Container {
     /// `None` for a plain process.
-    async fn read(
-        client: &Client,
-        name: &Name,
-        projects: &[ProjectSpec],
-    ) -> Result<Option<Self>, ApiError> {
-        let show = ServiceRequest::Show { service: name.clone() };
-        let ServiceReply::Details(details) = client.service(&show, |_| {}).await? else {
-            return Err(ApiError::internal("unexpected response from the agent"));
-        };
+    fn of(name: &Name, details: ServiceDetails, projects: &[ProjectSpec]) -> Option<Self> {
         let mut container = Self {
             name: name.to_string(),
             has_web_route: details.routes.iter().any(|route| route.starts_with("http")),
@@ -232,7 +204,7 @@ impl Container {
                     project.endpoints.get(key).map(|one| one.ports.clone()).unwrap_or_default();
             }
         }
-        Ok(container.get("image").is_some().then_some(container))
+        container.get("image").is_some().then_some(container)
     }
 
     fn get(&self, name: &str) -> Option<&str> {
@@ -275,6 +247,7 @@ mod tests {
             ..Container::default()
         };
         let facts = Facts {
+            ahead: ["0.4.0"].into(),
             nodes: vec![("eu-1".to_owned(), Survey::parse(survey))],
             http_ports: vec![80],
             containers: vec![web],
@@ -309,6 +282,53 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_on_0_4_hears_only_of_the_changes_in_0_5() {
+        let service = |name: &str, has_volume, dependencies: &[&str]| Service {
+            name: name.to_owned(),
+            has_volume,
+            dependencies: dependencies.iter().map(ToString::to_string).collect(),
+        };
+        let settings = [
+            ("pull_policy", "always"),
+            ("route https://a.example", "basic-auth users; trusted-proxies 10.0.0.0/8"),
+            ("route https://a.example/admin", "strip-prefix; allow 10.0.0.0/8"),
+            ("route https://a.example/old", "redirect 301 to https://allow.example"),
+            ("environment.MODE", "allow all"),
+        ];
+        let definition =
+            settings.map(|(name, value)| Setting { name: name.into(), value: value.into() });
+        let facts = Facts {
+            ahead: ["0.5.0"].into(),
+            nodes: vec![("eu-1".to_owned(), Survey::parse("quoted=yes\nlog-filter=yes"))],
+            containers: vec![Container {
+                name: "web".to_owned(),
+                definition: definition.into(),
+                ..Container::default()
+            }],
+            services: vec![
+                service("proxy", false, &["web"]),
+                service("web", false, &["db", "cache"]),
+                service("worker", false, &["cache"]),
+                service("cache", false, &[]),
+                service("db", true, &[]),
+            ],
+            ..Facts::default()
+        };
+        let line = |action: Action| {
+            format!("{}: {}", action.change, Vec::from_iter(action.affects).join(" "))
+        };
+        let expected = [
+            "dependants: proxy web",
+            "pull-policy: web",
+            "restricted-paths: https://a.example/admin",
+            "forwarding-headers: https://a.example",
+            "log-names: eu-1",
+            "exit-codes: scripts",
+        ];
+        assert_eq!(facts.actions().into_iter().map(line).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
     fn what_could_not_be_read_is_not_reported_as_unaffected() {
         let facts = Facts { unread: (0..10).map(|n| n.to_string()).collect(), ..Facts::default() };
         let text = describe(&facts.actions());
@@ -320,7 +340,7 @@ mod tests {
     fn the_manual_names_every_change() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/UPGRADING.md");
         let manual = std::fs::read_to_string(path).expect("reads");
-        for Change { name, .. } in CHANGES {
+        for Change { name, .. } in RELEASES.iter().flat_map(|(_, changes)| *changes).chain(&GAPS) {
             assert!(manual.contains(&format!("`{name}`")), "{name}");
         }
     }

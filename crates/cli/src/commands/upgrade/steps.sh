@@ -23,6 +23,8 @@ survey() {
   if grep -Eqs "^[^#=]*=([[:space:]]*[\"']|.*[[:space:]]#)|$(printf "\r")." "$config"; then echo quoted=yes; fi
   exe=$(running)
   if grep -iqsz "^https_proxy=." "${exe%/exe}/environ"; then echo proxy=yes; fi
+  if grep -Eqs "^[[:space:]]*log[[:space:]]*=.*flocker::" "$config" ||
+    grep -qsz "^FLOCKER_LOG=.*flocker::" "${exe%/exe}/environ"; then echo log-filter=yes; fi
   socket=$(sed -n "s/^docker *= *//p" "$config" 2>/dev/null | tail -n 1)
   [ -n "$socket" ] || [ -S "${socket:=/var/run/docker.sock}" ] || return 0
   if driver=$(timeout 20 docker -H "unix://$socket" info --format "{{.LoggingDriver}}") &&

@@ -1,0 +1,135 @@
+//! The changes in behaviour that need action, and what each affects. `docs/UPGRADING.md` lists the same names.
+
+use std::collections::BTreeSet;
+
+use super::{Container, Facts};
+
+pub(super) struct Change {
+    pub(super) name: &'static str,
+    pub(super) advice: &'static str,
+    pub(super) affects: fn(&Facts) -> BTreeSet<String>,
+}
+
+/// The releases that have such changes, oldest first.
+pub(super) const RELEASES: [(&str, &[Change]); 2] = [("0.4.0", &OF_0_4), ("0.5.0", &OF_0_5)];
+
+const OF_0_4: [Change; 7] = [
+    Change {
+        name: "configuration",
+        advice: "Quotes, trailing comments and CR line ends in flocker.conf are read differently. \
+            Compare 'flocker config show' of both releases.",
+        affects: |facts| facts.nodes(|node| node.get("quoted").is_some()),
+    },
+    Change {
+        name: "log-driver",
+        advice: "Containers without 'logging' will use Docker's default log driver. In daemon.json, \
+            set 'max-size' in 'log-opts', or make a driver that needs a server asynchronous.",
+        affects: |facts| {
+            let is_used = facts.containers.iter().any(|one| one.get("docker.LogConfig").is_none());
+            facts.nodes(|node| match node.get("log-driver") {
+                None | Some("local" | "journald" | "none") => false,
+                Some("json-file") => is_used && node.get("log-limit").is_none(),
+                Some(_) => is_used,
+            })
+        },
+    },
+    Change {
+        name: "client-address",
+        advice: "These web servers will see their clients' addresses instead of a private proxy. \
+            Check their access rules and trusted proxies.",
+        affects: |facts| {
+            let found =
+                facts.containers.iter().filter(|one| one.will_see_clients(&facts.http_ports));
+            found.map(|one| one.name.clone()).collect()
+        },
+    },
+    Change {
+        name: "docker-networks",
+        advice: "Services will join Docker's networks of these names, and reach the containers on \
+            them. Rename a network that must stay apart.",
+        affects: |facts| {
+            let is_dockers = |name: &&String| {
+                facts.nodes.iter().any(|(_, node)| node.get(&format!("network/{name}")).is_some())
+            };
+            facts.networks.iter().filter(is_dockers).cloned().collect()
+        },
+    },
+    Change {
+        name: "https-proxy",
+        advice: "Alerts and certificate orders will use the agent's HTTPS_PROXY. \
+            List exceptions in NO_PROXY.",
+        affects: |facts| facts.nodes(|node| node.get("proxy").is_some()),
+    },
+    Change {
+        name: "webhooks",
+        advice: "Alerts have other texts and ids. Match 'kind' and 'subject', and add a monitoring \
+            service again to make it a heartbeat.",
+        affects: |facts| facts.webhooks.clone(),
+    },
+    Change {
+        name: "restores",
+        advice: "A project's restore will return it to one point in time, and a copy made with \
+            --as is isolated. Check scripts that run 'flocker backup restore'.",
+        affects: |facts| facts.backed_up_projects.clone(),
+    },
+];
+
+const OF_0_5: [Change; 6] = [
+    Change {
+        name: "dependants",
+        advice: "These services will restart when the data of a dependency goes back in time. \
+            Set 'restart-on-data-loss: false' for one that must keep running.",
+        affects: Facts::dependants,
+    },
+    Change {
+        name: "pull-policy",
+        advice: "A failed pull will fail the deployment of these services. \
+            Change their 'pull_policy' if you must deploy without the registry.",
+        affects: |facts| {
+            let pulls = |container: &&Container| container.get("pull_policy") == Some("always");
+            facts.containers.iter().filter(pulls).map(|container| container.name.clone()).collect()
+        },
+    },
+    Change {
+        name: "restricted-paths",
+        advice: "These paths will stay closed after their service is removed, \
+            until you run 'flocker route rm URL'.",
+        affects: |facts| {
+            let mut routes = facts.routes_with(&["basic-auth", "allow"]);
+            routes.retain(|url| url.split('/').nth(3).is_some_and(|path| !path.is_empty()));
+            routes
+        },
+    },
+    Change {
+        name: "forwarding-headers",
+        advice: "These routes will pass on 'Forwarded' only if their trusted proxy sends it, \
+            and it agrees with the other headers.",
+        affects: |facts| facts.routes_with(&["trusted-proxies"]),
+    },
+    Change {
+        name: "log-names",
+        advice: "The log filter of these nodes names a module. Check that it still matches: \
+            'flocker::agent::volume' is now 'flocker_agent::volume'.",
+        affects: |facts| facts.nodes(|node| node.get("log-filter").is_some()),
+    },
+    Change {
+        name: "exit-codes",
+        advice: "Five commands have other exit codes in some situations. Check your scripts.",
+        affects: |_| ["scripts".to_owned()].into(),
+    },
+];
+
+/// What the check itself lacks, whatever the release.
+pub(super) const GAPS: [Change; 2] = [
+    Change {
+        name: "earlier-release",
+        advice: "These nodes are older than 0.3.0. The changes up to that release are not checked: \
+            read them too.",
+        affects: |facts| facts.earlier.clone(),
+    },
+    Change {
+        name: "not-checked",
+        advice: "This could not be read, so other changes may apply too.",
+        affects: |facts| facts.unread.clone(),
+    },
+];
