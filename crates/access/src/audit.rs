@@ -20,7 +20,7 @@ const MAX_REASON_CHARS: usize = 300;
 /// When a call began, on which node, and its number there.
 pub type Id = (WallTime, StoreId, u64);
 
-/// When a node has opened its log, and a version of that. Versions begin anew with each start.
+/// When a node has opened its log, and a version of that. The count restarts with the agent.
 pub type Cursor = (WallTime, u64);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
 //! The agent's operations as a token with projects has them. Each checks its request and filters its reply. One that
-//! is not implemented here keeps the trait's default, which does nothing.
+//! this file leaves out keeps the trait's default, which does nothing.
 
 use std::sync::Arc;
 
