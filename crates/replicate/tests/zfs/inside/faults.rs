@@ -561,22 +561,23 @@ fn both_sides_go_on_after_their_pools_were_away_or_read_only() {
 
 #[test]
 #[ignore = "run by user_space_zfs, as a process"]
-fn concurrent_callers_after_a_reboot_all_find_the_data() {
+fn concurrent_callers_after_a_reboot_mount_the_volume_once() {
     let pool = Pool::new(512);
     let (master, live) = Node::master(&pool, "m");
     fs::write(live.join("a"), "the data").expect("write");
     master.take(1).expect("snapshot");
     let dataset = master.snapshot(1).split_once('@').expect("a snapshot").0.to_owned();
-    for _ in 0..5 {
-        run("zfs", &["unmount", &dataset]);
-        std::thread::scope(|scope| {
-            for _ in 0..4 {
-                scope.spawn(|| {
-                    let path = master.backend.live(V).expect("mounts").expect("is writable");
-                    assert!(path.join("a").exists());
-                });
-            }
-        });
-        assert_eq!(fs::read_to_string(live.join("a")).expect("is still mounted"), "the data");
-    }
+    // Setting the mount point again would unmount the volume under the first caller's service.
+    let settings = || run("zpool", &["history", &pool.name]).matches("mountpoint=/").count();
+    run("zfs", &["unmount", &dataset]);
+    let before = settings();
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let path = master.backend.live(V).expect("mounts").expect("is writable");
+                assert_eq!(fs::read_to_string(path.join("a")).expect("read"), "the data");
+            });
+        }
+    });
+    assert_eq!(settings() - before, 1);
 }
