@@ -19,14 +19,19 @@ step_cases() {
   need_release
   need_backup_tools
   need_compose
-  need_packages acl attr e2fsprogs nftables
+  need_packages acl attr debian-archive-keyring e2fsprogs lego nftables
+  [ -d "$tools/lego" ] || scripts/unpack-packages sid "$tools/lego" lego
   # The first takes any container with Compose's name for Compose's; tests/hosts/takeover.sh replaces it.
   # The second cannot fill a pool that grows; the tests in replicator::tests::thinning replace it.
   local outdated='/(takeover-on-failure-returns|snapshots-fill-the-pool)\.sh$'
   find "$cases" -name '*.sh' | grep -E "$outdated" | sed 's/^/outdated, and replaced by a test: /'
+  # One case needs a current lego, and another Debian's old one.
+  local current_lego=rate-limit-blocks-all-certificates.sh status=0
+  PATH="$tools/lego/usr/bin:$PATH" "$cases/run" "$cases/routes/$current_lego" || status=1
   # They mostly wait, so three run at once. The runner's last line is its count, here always of one case.
-  find "$cases" -name '*.sh' | grep -vE "$outdated" | sort |
+  find "$cases" -name '*.sh' ! -name "$current_lego" | grep -vE "$outdated" | sort |
     COMPOSE="$COMPOSE_BIN" xargs --delimiter '\n' --max-args 1 --max-procs 3 "$cases/run" | grep --line-buffered -vE '^[01] of 1 hold'
+  return "$status"
 }
 
 step_release_files() { need_release_files; }
