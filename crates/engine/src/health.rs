@@ -40,18 +40,11 @@ pub(super) fn command(check: &HealthCheck) -> Option<Vec<String>> {
     let shell: &[&str] = match kind.as_str() {
         "CMD" => &[],
         // As in Docker, the first word is the script, and the others are `$0`, `$1` and so on.
+        // Docker does not give a container its image's `SHELL`.
         "CMD-SHELL" => &["/bin/sh", "-c"],
         _ => return None,
     };
     Some(shell.iter().map(|word| (*word).to_owned()).chain(words.iter().cloned()).collect())
-}
-
-/// Has a check's script run in the image's `SHELL`, if it has one, as Docker does.
-pub(super) fn in_shell(mut check: HealthCheck, shell: &[String]) -> HealthCheck {
-    if !shell.is_empty() && check.test.len() > 1 && check.test[0] == "CMD-SHELL" {
-        check.test.splice(..1, std::iter::once("CMD".to_owned()).chain(shell.iter().cloned()));
-    }
-    check
 }
 
 /// A container's check, completed field by field from its image's check, as Docker does.
@@ -149,15 +142,6 @@ mod tests {
             retries: 2,
             start_period: 20 * SECOND,
         }
-    }
-
-    #[test]
-    fn a_script_runs_in_the_shell_of_its_image() {
-        let shell = ["/bin/bash", "-o", "pipefail", "-c"].map(str::to_owned);
-        let words = |test, shell| command(&in_shell(check(test), shell)).unwrap().join(" ");
-        assert_eq!(words(&["CMD-SHELL", "true"], &shell), "/bin/bash -o pipefail -c true");
-        assert_eq!(words(&["CMD-SHELL", "true"], &[]), "/bin/sh -c true");
-        assert_eq!(words(&["CMD", "true"], &shell), "true");
     }
 
     fn at(seconds: u64) -> BootTime {

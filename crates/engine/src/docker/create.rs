@@ -137,7 +137,6 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     let id =
         made.map_err(|error| format!("Docker cannot create the container: {}", words(&error)))?;
     let check = health::merged(&container.spec, config.healthcheck.map(of_image));
-    let check = check.map(|check| health::in_shell(check, &config.shell.unwrap_or_default()));
     let image = image.id.unwrap_or_default();
     Ok(Created { id, image, port, stop_signal, check, working, socket, ready_file })
 }
