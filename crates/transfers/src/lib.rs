@@ -158,7 +158,12 @@ pub async fn serve(
             Ok(()) => Box::pin(coordinator.run(*request)).await,
             Err(refusal) => Err(refusal),
         },
-        _ => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
+        // An agent that was paused gets here too, although the request has arrived.
+        Err(_late) => {
+            Err(ApiError::new(ErrorCode::Busy, "the agent did not get the request in time")
+                .hint("nothing was changed: repeat the command"))
+        }
+        Ok(_) => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
             .hint("the CLI and agent versions may differ: see 'flocker version'")),
     };
     gate.end(outcome.as_ref().err());

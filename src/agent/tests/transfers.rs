@@ -76,6 +76,17 @@ async fn request<T: DeserializeOwned>(
 }
 
 #[tokio::test]
+async fn a_late_request_is_not_blamed_on_the_versions() {
+    let cluster = TestCluster::with_containers(1).await;
+    let ((near, far), mut tasks) = (tokio::io::duplex(1 << 16), JoinSet::new());
+    let (_link, mut signals) = Link::over(near, "the agent", &mut tasks);
+    let serving = cluster.nodes[0].api.transfer(Box::new(far), CancellationToken::new());
+    let (answer, ()) = tokio::join!(signals.recv(), serving);
+    let Some(Signal::Done(Err(error))) = answer else { panic!("the agent gave no error") };
+    assert_eq!(error.code, ErrorCode::Busy, "{error:?}");
+}
+
+#[tokio::test]
 async fn a_restart_of_a_service_that_is_never_ready_gives_way_to_its_repair() {
     let cluster = TestCluster::with_containers(1).await;
     let file =
