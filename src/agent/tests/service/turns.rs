@@ -105,6 +105,19 @@ async fn status_names_an_update_that_waits_for_a_stopped_member() {
 }
 
 #[tokio::test]
+async fn status_names_an_update_that_waits_for_a_member_on_a_dead_node() {
+    let cluster = deployed().await;
+    cluster.isolate(2).await;
+    cluster.up(&file("v2")).await;
+    let stalled = eventually("the update is named", async || {
+        let problems = cluster.nodes[0].api.status_report().await.unwrap().problems;
+        problems.into_iter().find(|problem| problem.kind == ProblemKind::UpdateStalled)
+    })
+    .await;
+    assert!(stalled.entry.text.ends_with("is down"), "{stalled:?}");
+}
+
+#[tokio::test]
 async fn a_failure_that_has_passed_does_not_explain_a_restart_that_waits() {
     let cluster = deployed().await;
     let (node, first) = cluster.running("db-1").await;
