@@ -53,6 +53,7 @@ struct Facts {
 /// A container or a plain process.
 #[derive(Default)]
 struct Service {
+    /// As in `depends_on`.
     name: String,
     has_volume: bool,
     dependencies: Vec<String>,
@@ -167,7 +168,7 @@ impl Facts {
             let dependencies =
                 settings.filter_map(|setting| setting.name.strip_prefix("depends_on."));
             self.services.push(Service {
-                name: service.name.to_string(),
+                name: dependency_name(service.name.as_str(), &projects).to_owned(),
                 has_volume: details.volume.is_some(),
                 dependencies: dependencies.map(str::to_owned).collect(),
             });
@@ -186,6 +187,24 @@ impl Facts {
             self.backed_up_projects = projects.iter().map(|one| one.name.to_string()).collect();
         }
         Ok(())
+    }
+}
+
+/// The name by which others depend on a service. That of an instance with its own volume, such as `db-2`, is its set's.
+fn dependency_name<'a>(service: &'a str, projects: &[ProjectSpec]) -> &'a str {
+    let is_recorded = |name: &str| {
+        projects
+            .iter()
+            .flat_map(|project| project.services.values())
+            .any(|own| own.as_str() == name)
+    };
+    match service.rsplit_once('-') {
+        Some((set, number))
+            if number.parse::<u16>().is_ok() && is_recorded(set) && !is_recorded(service) =>
+        {
+            set
+        }
+        _ => service,
     }
 }
 
@@ -326,6 +345,17 @@ mod tests {
             "exit-codes: scripts",
         ];
         assert_eq!(facts.actions().into_iter().map(line).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn an_instance_is_depended_on_by_the_name_of_its_set() {
+        let name = |text: &str| text.parse::<Name>().expect("is a name");
+        let mut project = ProjectSpec::new(name("shop"));
+        project.services = ["db", "db-9"].map(|key| (name(key), name(key))).into();
+        let projects = [project];
+        let found = ["db-2", "db-9", "db-old", "other-1"]
+            .map(|service| dependency_name(service, &projects));
+        assert_eq!(found, ["db", "db-9", "db-old", "other-1"]);
     }
 
     #[test]
