@@ -24,12 +24,10 @@ const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 impl LeaseCore {
     pub(crate) fn on_campaign(&mut self, now: BootTime, volume: VolumeId, rank: u32, why: &str) {
         let condemned = self.node.condemned;
-        let delay = if rank == 0 {
-            Duration::ZERO
-        } else {
+        let backoff = (rank > 0).then(|| {
             let jitter = self.spread(self.config.rank_step, 0, 50);
             self.config.rank_step.saturating_mul(rank) + jitter
-        };
+        });
         let entry = self.volume_mut(volume);
         let failed = |why| LeaseEvent::CampaignFailed { volume, why, ended: true };
         if condemned {
@@ -43,24 +41,23 @@ impl LeaseCore {
         if entry.holding.is_some() {
             return;
         }
-        let start_at = now + delay;
         match &mut entry.campaign {
             Some(campaign) => {
-                campaign.rank = rank;
+                campaign.backoff = campaign.backoff.min(backoff);
                 if let Phase::Waiting { until } = &mut campaign.phase
                     && campaign.refused == 0
                     && campaign.lost == 0
                 {
-                    *until = start_at.min(*until);
+                    *until = (now + backoff.unwrap_or_default()).min(*until);
                 }
             }
             None => {
                 tracing::debug!(%volume, rank, why, "election started");
                 entry.campaign = Some(Campaign {
-                    rank,
+                    backoff,
                     since: now,
                     claimed: now,
-                    phase: Phase::Waiting { until: start_at },
+                    phase: Phase::Waiting { until: now },
                     lost: 0,
                     refused: 0,
                     awaited: None,
@@ -182,7 +179,10 @@ impl LeaseCore {
                 self.ask(now, volume);
             }
         } else if quorum {
-            self.claim(now, volume);
+            let campaign = self.volume_mut(volume).campaign.as_mut();
+            if !campaign.is_some_and(|campaign| campaign.begin_backoff(now)) {
+                self.claim(now, volume);
+            }
         } else if all {
             self.conclude(now, volume);
         }
@@ -298,7 +298,14 @@ impl LeaseCore {
             || entry.record.as_ref().is_some_and(|record| record.released.is_some());
         let Some(campaign) = &mut entry.campaign else { return };
         let Phase::Asking { config, replies, .. } = &campaign.phase else { return };
-        let answers = Answers::of(&config.members(), config, replies);
+        let mut answers = Answers::of(&config.members(), config, replies);
+        if answers.busy.is_none() && campaign.begin_backoff(now) {
+            return;
+        }
+        if campaign.backoff.is_some() {
+            // Its turn has not come, so it neither fetches data nor asks for a decision.
+            (answers.servable, answers.hinted) = (None, None);
+        }
         campaign.refused += 1;
         let doubling = FIRST_PAUSE.saturating_mul(1 << (campaign.refused - 1).min(10));
         let mut ended = false;

@@ -62,7 +62,7 @@ pub enum Event {
     Campaign {
         /// The volume.
         volume: VolumeId,
-        /// Rank zero starts at once, each further one a step later.
+        /// Rank zero claims as soon as the voters are free, and each further one a step later.
         rank: u32,
         /// For the log.
         reason: String,

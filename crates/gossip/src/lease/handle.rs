@@ -215,8 +215,8 @@ impl Leases {
         self.say(volume, |said| said.replicated = Some(Stamp { head, taken_at }));
     }
 
-    /// Tries to win a volume, until won, lost or told to stand down. Rank zero starts at once,
-    /// each further one a step later.
+    /// Tries to win a volume, until won, lost or told to stand down. Rank zero claims it as soon as the
+    /// voters are free, and each further one a step later.
     pub fn campaign(&self, volume: VolumeId, rank: u32, reason: impl Into<String>) {
         let reason = reason.into();
         self.say(volume, |said| said.campaign = Some(Some((rank, reason))));

@@ -90,7 +90,7 @@ impl LeaseCore {
         let until = now + GIVEN_UP_AFTER;
         let promotion = Promotion { request: Some(request), force, until };
         self.volume_mut(volume).campaign = Some(Campaign {
-            rank: 0,
+            backoff: None,
             since: now,
             claimed: now,
             phase: Phase::Waiting { until: now },

@@ -85,7 +85,9 @@ impl Volume {
 /// An attempt to win a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Campaign {
-    pub(crate) rank: u32,
+    /// The time that it has yet to leave to candidates of a lower rank. It runs from when the voters' promises have
+    /// ended, which is the same moment for all candidates. Their own promises can end a heartbeat apart.
+    pub(crate) backoff: Option<Duration>,
     pub(crate) since: BootTime,
     /// When the newest claim was made.
     pub(crate) claimed: BootTime,
@@ -103,6 +105,14 @@ pub(crate) struct Campaign {
 }
 
 impl Campaign {
+    /// Starts the wait for candidates of a lower rank. Returns false if it has none to do.
+    pub(crate) fn begin_backoff(&mut self, now: BootTime) -> bool {
+        let Some(backoff) = self.backoff.take() else { return false };
+        self.phase = Phase::Waiting { until: now + backoff };
+        self.refused = 0;
+        true
+    }
+
     /// Whether it goes on without the voters' quorum.
     pub(crate) fn is_forced(&self) -> bool {
         self.promotion.as_ref().is_some_and(|promotion| promotion.force.is_some())

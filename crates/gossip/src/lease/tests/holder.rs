@@ -312,19 +312,67 @@ fn a_restarted_holder_offers_its_epoch_again_and_keeps_it() {
     assert!(matches!(events(&commands).as_slice(), [LeaseEvent::Won { .. }]), "{commands:?}");
 }
 
+fn has_claim(commands: &[Command]) -> bool {
+    messages(commands).iter().any(|message| matches!(message, Message::Grant(_)))
+}
+
+/// Runs the timers until the candidate polls. Returns the time and the round.
+fn next_poll(bench: &mut Bench, from: u64) -> (u64, u64) {
+    let poll = (from..from + 5_000).find_map(|millis| {
+        messages(&bench.step(millis, Event::Tick)).iter().find_map(|message| match message {
+            Message::PreVote(poll) => Some((millis, poll.round)),
+            _ => None,
+        })
+    });
+    poll.expect("it polls")
+}
+
 #[test]
-fn rank_zero_asks_at_once_and_each_further_rank_a_step_later() {
+fn rank_zero_claims_at_once_and_each_further_rank_a_step_later() {
     for (rank, least, most) in [(0, 0, 0), (1, 500, 750), (2, 1_000, 1_250)] {
         let mut bench = Bench::new(1);
         bench.observe();
-        let commands = bench.step(0, campaign(rank));
-        if rank == 0 {
-            assert_eq!(messages(&commands).len(), 2);
-        } else {
-            let due = bench.core.next_deadline().expect("waits");
-            assert!(due >= at(least) && due <= at(most), "rank {rank}: {due:?}");
+        assert_eq!(messages(&bench.step(0, campaign(rank))).len(), 2);
+        assert_eq!(has_claim(&answer(&mut bench, 0, 2, 1, Verdict::Yes)), rank == 0);
+        if rank > 0 {
+            let (millis, round) = next_poll(&mut bench, 1);
+            assert!((least..=most).contains(&millis), "rank {rank}: {millis}");
+            assert!(has_claim(&answer(&mut bench, millis, 2, round, Verdict::Yes)));
         }
     }
+}
+
+/// Otherwise it would claim in the same moment as the first in rank, and each could win one of a project's volumes.
+#[test]
+fn the_backoff_of_a_rank_runs_from_the_end_of_the_other_voters_promises() {
+    let (mut bench, free_at) = (Bench::new(1), 900);
+    bench.observe();
+    let mut poll = match messages(&bench.step(0, campaign(1)))[..] {
+        [] => next_poll(&mut bench, 1),
+        _ => (0, 1),
+    };
+    let claimed_at = loop {
+        let (millis, round) = poll;
+        let verdict = match Duration::from_millis(u64::saturating_sub(free_at, millis)) {
+            Duration::ZERO => Verdict::Yes,
+            remaining => Verdict::Busy { holder: store(3), epoch: epoch(1), remaining },
+        };
+        if has_claim(&answer(&mut bench, millis, 2, round, verdict)) {
+            break millis;
+        }
+        poll = next_poll(&mut bench, millis + 1);
+    };
+    assert!((free_at + 500..free_at + 800).contains(&claimed_at), "{claimed_at}");
+}
+
+#[test]
+fn a_candidate_that_becomes_the_first_in_rank_ends_its_backoff() {
+    let mut bench = Bench::new(1);
+    bench.observe();
+    bench.step(0, campaign(2));
+    answer(&mut bench, 0, 2, 1, Verdict::Yes);
+    assert_eq!(messages(&bench.step(100, campaign(0))).len(), 2);
+    assert!(has_claim(&answer(&mut bench, 100, 2, 2, Verdict::Yes)));
 }
 
 #[test]
