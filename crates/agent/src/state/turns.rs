@@ -123,6 +123,11 @@ impl Member {
             .or_else(|| self.majority_wait().filter(|_| self.serves))
     }
 
+    /// Why an operation would not get the turn, although no other member has it. Waiting for it is then in vain.
+    pub fn lasting_wait(&self) -> Option<Wait> {
+        self.operation_wait().filter(|_| self.first(|it| it.is_busy).is_none())
+    }
+
     pub(super) fn first_down(&self) -> Option<&Name> {
         self.others.iter().find(|(_, state)| state.is_none()).map(|(name, _)| name)
     }

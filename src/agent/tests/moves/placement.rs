@@ -1,13 +1,17 @@
 //! Rules, drains and rebalancing through the API of a cluster in one process.
 
+use std::time::Duration;
+
 use flocker_agent::context::placement::last_move;
 use flocker_base::BootTime;
 use flocker_base::sync::locked;
+use flocker_gossip::map::{Edit, NodeChange};
 use flocker_gossip::model::RebalanceMode;
 use flocker_moves::migration::{relief, shedding};
 use flocker_placement::pressure::{Sample, Utilization};
 use flocker_placement::shedding::Disk;
 use flocker_releases::deployment::rules::explain;
+use flocker_transfers::pairs::set_stopped;
 use tokio::sync::mpsc;
 
 mod colocation;
@@ -15,7 +19,7 @@ mod colocation;
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
 use crate::api::{
     ApiError, Availability, Destination, ErrorCode, MarkRequest, MoveRequest, NodeLabel,
-    NodeOperations as _, Operations as _, PlacementReport, PlacementRequest,
+    NodeOperations as _, Operations as _, PlacementReport, PlacementRequest, ServiceState,
 };
 
 /// A file with a service `db`, which has a volume, and a stateless one, `web`.
@@ -144,6 +148,34 @@ async fn a_drain_for_removal_moves_services_idle_volumes_replicas_and_votes() {
     for placed in cluster.nodes[0].cx.map_view().placements() {
         assert_eq!((placed.replicas.len(), placed.voters.voters.len()), (2, 3));
     }
+}
+
+#[tokio::test]
+async fn a_drain_starts_no_move_of_a_member_while_a_stopped_member_leaves_no_majority() {
+    let member = "{image: db, expose: [1], volumes: [/data], x-flocker: {member-of: db}}";
+    let cluster = TestCluster::with_containers(4).await;
+    cluster.up(&format!("services: {{a: {member}, b: {member}, c: {member}}}")).await;
+    cluster.settle().await;
+    let first = &cluster.nodes[0];
+    set_stopped(&first.cx, &first.service("c"), true).await.unwrap();
+    cluster.until_state("c", ServiceState::Stopped).await;
+    let (node, instance) = cluster.running("a").await;
+    let drain = NodeChange::Availability(Availability::Drained);
+    first.cx.map.edit([Edit::ChangeNode(node.cx.me, drain)]).unwrap();
+
+    for _ in 0..60 {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert!(!node.cx.volumes.locks.is_locked(instance.volume), "it has begun a move");
+    }
+    let why = locked(&node.cx.moves.balance).failures[&instance.volume].why.clone();
+    assert_eq!(why, "c is down, so no majority would remain");
+
+    set_stopped(&first.cx, &first.service("c"), false).await.unwrap();
+    eventually("the member has moved", async || {
+        let instances = cluster.instances("a").await;
+        matches!(&instances[..], [(on, _)] if on.cx.me != node.cx.me).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

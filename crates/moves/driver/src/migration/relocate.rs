@@ -4,7 +4,7 @@
 //! Each master acts on the map alone, so a drain continues through restarts and failovers, and without
 //! the command that began it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,8 +14,9 @@ use flocker_agent::context::placement::{
     attributes, availability, cluster, last_move, leaves_with_drain, record_move, trash_units,
     volume_rules,
 };
-use flocker_agent::service::turns::is_outdated;
+use flocker_agent::service::turns::{consult, is_outdated};
 use flocker_agent::state::gate::Intent;
+use flocker_agent::state::turns::{Claim, Wait};
 use flocker_api::{ApiError, Destination, ErrorCode, MoveRequest};
 use flocker_base::sync::locked;
 use flocker_base::{Name, StoreId, VolumeId};
@@ -71,10 +72,11 @@ pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Resul
         locked(&cx.balance).failures.retain(|volume, _| due.contains(volume));
         // Nothing is due until the map changes.
         seen = due.is_empty().then_some(root);
-        if has_room(moves.len(), cx.now().saturating_since(last_start))
-            && start_one(&cx, &due, &mut moves)
-        {
-            last_start = cx.now();
+        if has_room(moves.len(), cx.now().saturating_since(last_start)) {
+            let blocked = Box::pin(blocked_members(&cx, &due)).await;
+            if start_one(&cx, &due, &blocked, &mut moves) {
+                last_start = cx.now();
+            }
         }
     }
 }
@@ -112,8 +114,32 @@ async fn due(cx: &Context) -> BTreeSet<VolumeId> {
     due
 }
 
+/// The volumes of members whose move would be refused after its copy, with the reasons. Until then, such a move
+/// would hold the volume's lock, and keep updates and commands from the member.
+async fn blocked_members(cx: &Context, due: &BTreeSet<VolumeId>) -> BTreeMap<VolumeId, String> {
+    let view = cx.map_view();
+    let mut blocked = BTreeMap::new();
+    for volume in due {
+        let Some(member) = member_with(&view, *volume) else { continue };
+        let wait = if is_outdated(cx, member) {
+            Some(Wait::Outdated)
+        } else if cx.instance_of(*volume).is_some() {
+            consult(cx, member, Claim::default()).await.lasting_wait()
+        } else {
+            None
+        };
+        blocked.extend(wait.map(|wait| (*volume, wait.to_string())));
+    }
+    blocked
+}
+
 /// Returns whether it has started a move.
-fn start_one(cx: &Arc<MoveContext>, due: &BTreeSet<VolumeId>, moves: &mut JoinSet<()>) -> bool {
+fn start_one(
+    cx: &Arc<MoveContext>,
+    due: &BTreeSet<VolumeId>,
+    blocked: &BTreeMap<VolumeId, String>,
+    moves: &mut JoinSet<()>,
+) -> bool {
     let (moving, failures) = {
         let state = locked(&cx.balance);
         (state.moving.clone(), state.failures.clone())
@@ -145,10 +171,8 @@ fn start_one(cx: &Arc<MoveContext>, due: &BTreeSet<VolumeId>, moves: &mut JoinSe
         unit.avoid = failures.get(&unit.volume).map(|it| it.targets.clone()).unwrap_or_default();
         let before = unit.clone();
         unit.home = unit.home.filter(|it| is_steady(cx, *it));
-        // The move would be refused after its copy, and hold the update up until then.
-        if member_with(&cx.map_view(), before.volume).is_some_and(|member| is_outdated(cx, member))
-        {
-            note_failure(cx, &before, "its update is pending".to_owned());
+        if let Some(why) = blocked.get(&before.volume) {
+            note_failure(cx, &before, why.clone());
             continue;
         }
         if let Some(first) = cluster.goes_first(index) {
