@@ -183,9 +183,13 @@ async fn execute(
         return work.await;
     }
     operation.unless_preempted(work).await.unwrap_or_else(|| {
-        let text =
-            format!("the wait to {} has given way to a later command", operation.current_step());
-        Err(ApiError::internal(text).hint("the remaining services are unchanged: see 'flocker ps'"))
+        // The map does not tell the two apart.
+        let text = format!(
+            "the wait to {} has given way to a later command, or to a node that took over while {} did not respond",
+            operation.current_step(),
+            cx.name
+        );
+        Err(ApiError::internal(text).hint("see what has been done: flocker ps"))
     })
 }
 
