@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flocker::api::{
-    Liveness, Problem, ProblemKind, ServiceState, Status, StatusReport, VolumeState,
+    Liveness, Problem, ProblemKind, ServiceState, ServiceStatus, Status, StatusReport, VolumeState,
 };
 use flocker_replicate::Backend as _;
+use flocker_simulator::now;
 
 use super::{Check, expected, together};
 use crate::cluster::{self, within};
@@ -146,10 +147,23 @@ fn is_true(status: &Status) -> Result<(), String> {
             ));
         }
     }
+    containers.retain(|own| !is_scheduled_run(own, status));
     match containers.first() {
         Some(extra) => Err(format!("{} is left over on n{}", extra.service, extra.node + 1)),
         None => Ok(()),
     }
+}
+
+/// Whether it is a run of a listed service's schedule, and has yet to end. Such a run has an id of its own.
+fn is_scheduled_run(container: &Container, status: &Status) -> bool {
+    let is_listed = |service: &ServiceStatus| {
+        let name = service.name.as_str();
+        projects::project_of(name) == Some(container.service.project)
+            && projects::local_name(name) == Some(container.service.name)
+    };
+    container.launch.environment.contains_key("FLOCKER_SCHEDULED_AT")
+        && container.exit.is_some_and(|(at, _)| now() <= at + cluster::TICK)
+        && status.services.iter().any(is_listed)
 }
 
 /// What status shows on the first node.
