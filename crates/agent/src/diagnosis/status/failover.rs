@@ -44,6 +44,10 @@ pub(super) fn can_fail_over(
         ));
     }
     if voters.voters.len() < 3 {
+        let able = sources.nodes.iter().filter(|node| node.availability.is_active());
+        if able.filter(|node| sources.lives(node.store)).count() >= 3 {
+            return by_design("it has one voter, until its master has added others".to_owned());
+        }
         return by_design(
             "it has one voter: automatic failover needs a third node, which can be a small \
              witness (flocker up --witness --join ...)"

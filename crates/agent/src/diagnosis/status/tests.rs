@@ -585,3 +585,14 @@ fn a_volume_that_gains_its_first_other_voters_asks_for_no_node_back() {
     assert_eq!(status.volumes[0].why_not.as_deref(), Some("its new voters are being added"));
     assert!(status.attention.iter().all(|entry| !entry.text.contains("voters")), "{status:?}");
 }
+
+#[test]
+fn a_third_node_is_advised_only_to_a_cluster_that_lacks_one() {
+    let mut sources = sources();
+    let placement = sources.volumes[0].1.as_mut().expect("a placement");
+    placement.voters = VoterConfig::birth([store(2)]);
+    let why = |sources: &Sources| build(sources).volumes[0].why_not.clone().expect("a reason");
+    assert_eq!(why(&sources), "it has one voter, until its master has added others");
+    sources.nodes.retain(|node| node.store != store(3));
+    assert!(why(&sources).contains("needs a third node"));
+}
