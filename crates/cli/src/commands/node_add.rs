@@ -194,8 +194,12 @@ async fn set_up(
         step("installing flocker");
         install::binary(session, binary, "/usr/bin/flocker").await?;
     }
+    // A distribution's restic is often too old, so it is offered only if no other can be copied there.
+    let install_restic = || install::restic(session, args.binary.as_deref(), &arch);
+    let has_restic = install_restic().await.is_ok();
+    let survey = if has_restic { survey.with("restic") } else { survey };
     Box::pin(offer_packages(context, args, session, survey, &settings)).await?;
-    if let Err(note) = install::restic(session, args.binary.as_deref(), &arch).await {
+    if !has_restic && let Err(note) = install_restic().await {
         step(&note);
     }
     if args.create.is_some() && inviter.is_none() {

@@ -70,7 +70,7 @@ impl Offer {
         if !io::stdin().is_terminal() {
             return false;
         }
-        output::note(&format!("{}: install the packages {}? [Y/n]", session.host(), self.packages));
+        output::note(&format!("{}: install {}? [Y/n]", session.host(), self.packages));
         // Read on a detached thread, so that Ctrl-C need not wait for the line.
         let (sender, answer) = tokio::sync::oneshot::channel();
         drop(std::thread::Builder::new().spawn(move || sender.send(io::stdin().lines().next())));

@@ -69,6 +69,12 @@ impl Survey {
         self.0.get(name).map(String::as_str)
     }
 
+    /// The same machine after this program has been installed.
+    pub(super) fn with(mut self, program: &str) -> Self {
+        self.0.insert(program.to_owned(), "yes".to_owned());
+        self
+    }
+
     /// The name that its agent takes by default.
     pub(super) fn name(&self) -> Option<String> {
         defaults::name_from_host(self.get("hostname")?).map(|name| name.to_string())
