@@ -203,6 +203,11 @@ pub(super) fn how_to_spread(
     members: &[&ServiceSpec],
     crowded: &[StoreId],
 ) -> Option<String> {
+    // A member does not move before its update has ended.
+    let view = cx.map_view();
+    if members.iter().any(|member| updates::pending(&view, member).is_some()) {
+        return None;
+    }
     let is_own = |volume| members.iter().any(|member| member.volume_id() == Some(volume));
     let mut cluster = placement::cluster(cx, is_own);
     cluster.units.retain(|unit| is_own(unit.volume));

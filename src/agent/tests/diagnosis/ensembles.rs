@@ -54,6 +54,30 @@ async fn no_move_is_advised_while_a_stopped_member_keeps_the_others_from_moving(
 }
 
 #[tokio::test]
+async fn no_move_is_advised_while_the_members_wait_for_an_update() {
+    let cluster = TestCluster::with_containers(2).await;
+    let (node, spare) = (&cluster.nodes[0], cluster.nodes[1].cx.me);
+    let mark = async |availability| {
+        let change = NodeChange::Availability(availability);
+        node.cx.map.edit([Edit::ChangeNode(spare, change)]).unwrap();
+        cluster.converge().await;
+    };
+    let pair = |member: &str| {
+        let primary = member.replace("member-of: db", "member-of: db, fixed-primary: true");
+        format!("a: {primary}, b: {member}")
+    };
+    mark(Availability::Cordoned).await;
+    cluster.up(&format!("services: {{{}}}", pair(MEMBER))).await;
+    cluster.settle().await;
+    let waits =
+        "environment: [A=1], depends_on: {setup: {condition: service_completed_successfully}}";
+    let updated = pair(&MEMBER.replace("image: db", &format!("image: db, {waits}")));
+    cluster.up(&format!("services: {{{updated}, setup: {{image: db, restart: 'no'}}}}")).await;
+    mark(Availability::Active).await;
+    assert_eq!(advice(node).await, None);
+}
+
+#[tokio::test]
 async fn members_count_as_down_when_their_node_is_and_not_when_its_report_is_late() {
     let cluster = TestCluster::with_containers(3).await;
     cluster.up(&format!("services: {{a: {MEMBER}, b: {MEMBER}, c: {MEMBER}}}")).await;
