@@ -272,16 +272,17 @@ impl LeaseCore {
         campaign.lost += 1;
         let lost = campaign.lost;
         self.abandon(volume, phase);
-        let pause = self.pause_after(lost);
+        let pause = self.pause_after(now, lost);
         if let Some(campaign) = &mut self.volume_mut(volume).campaign {
             campaign.phase = Phase::Waiting { until: now + pause };
         }
     }
 
-    /// The pause after this many elections lost.
-    pub(crate) fn pause_after(&mut self, lost: u32) -> Duration {
+    /// The pause after this many lost elections. It is the same for volumes that are lost together, so that one
+    /// of two rival candidates wins them all, and a project stays on one node.
+    pub(crate) fn pause_after(&self, now: BootTime, lost: u32) -> Duration {
         let doubled = self.config.reservation.saturating_mul(1 << lost.saturating_sub(1).min(8));
-        self.spread(doubled.min(self.config.retry_limit), 50, 150)
+        self.spread_by_node(now, doubled.min(self.config.retry_limit), 50, 150)
     }
 
     /// No quorum said yes: finds out why, tells the agent once, and waits.

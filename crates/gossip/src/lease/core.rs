@@ -353,20 +353,24 @@ impl LeaseCore {
         self.volumes.entry(volume)
     }
 
-    /// The numbers of SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
-    fn next_random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.random;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
     /// The span times a random factor between these percentages.
     pub(crate) fn spread(&mut self, span: Duration, least: u32, most: u32) -> Duration {
-        let range = u64::from(most.saturating_sub(least)) + 1;
-        let percent = u64::from(least) + self.next_random() % range;
-        span * u32::try_from(percent).unwrap_or(least) / 100
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        scale(span, mix(self.random), least, most)
+    }
+
+    /// The same with a factor that differs between nodes and between seconds, but not between calls.
+    pub(crate) fn spread_by_node(
+        &self,
+        now: BootTime,
+        span: Duration,
+        least: u32,
+        most: u32,
+    ) -> Duration {
+        let second = now.saturating_since(BootTime::ZERO).as_secs();
+        let random =
+            self.me.as_bytes().iter().fold(mix(second), |all, byte| mix(all ^ u64::from(*byte)));
+        scale(span, random, least, most)
     }
 
     /// Writes a voter's record and remembers that others may learn of it.
@@ -378,4 +382,17 @@ impl LeaseCore {
         self.out.touch(volume);
         ticket
     }
+}
+
+/// The output function of SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
+const fn mix(mut value: u64) -> u64 {
+    value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+fn scale(span: Duration, random: u64, least: u32, most: u32) -> Duration {
+    let range = u64::from(most.saturating_sub(least)) + 1;
+    let percent = u64::from(least) + random % range;
+    span * u32::try_from(percent).unwrap_or(least) / 100
 }

@@ -356,7 +356,7 @@ impl LeaseCore {
             return;
         }
         campaign.lost += 1;
-        let pause = self.pause_after(campaign.lost);
+        let pause = self.pause_after(now, campaign.lost);
         campaign.phase = Phase::Waiting { until: now + pause };
         self.volume_mut(volume).campaign = Some(campaign);
     }

@@ -376,6 +376,19 @@ fn a_candidate_that_becomes_the_first_in_rank_ends_its_backoff() {
 }
 
 #[test]
+fn elections_that_a_node_loses_together_are_repeated_together_and_apart_from_its_rivals() {
+    let (one, two) = (Bench::new(1).core, Bench::new(2).core);
+    let mut apart = 0;
+    for millis in (0..100_000).step_by(1_000) {
+        let pause = one.pause_after(at(millis), 1);
+        assert_eq!(one.pause_after(at(millis + 5), 1), pause);
+        assert!((500..=1_500).contains(&pause.as_millis()), "{pause:?}");
+        apart += u32::from(two.pause_after(at(millis), 1) != pause);
+    }
+    assert!(apart >= 95, "{apart}");
+}
+
+#[test]
 fn a_campaign_for_an_unknown_volume_fails_with_its_reason() {
     let mut bench = Bench::new(1);
     let why = CampaignFailure::UnknownVolume;
