@@ -130,7 +130,9 @@ async fn answer_added(cx: &Arc<Features>, request: AddedRequest) -> Result<Bytes
         }
         AddedRequest::JobVersion(id, version) => {
             cx.until_map(|view| History::of(view, id).version >= version).await;
-            return rpc::encode(&History::of(&cx.map_view(), id).version);
+            // A removed job's newest history is gone too. What is left must not confirm a master that has missed both.
+            let view = cx.map_view();
+            return rpc::encode(&view.service(&id).and_then(|_| History::of(&view, id).version));
         }
         AddedRequest::MayReplaceData { volume, takes_turn } => {
             let answer = gate::answer_ahead(cx, volume, takes_turn).await;

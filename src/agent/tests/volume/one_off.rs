@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use flocker_agent::rpc::{self, AddedRequest};
 use flocker_agent::state::runs::one_off::{MAX_SESSIONS, SCHEDULED, id_of};
 use flocker_agent::volume::one_off::{Slot, exchange};
 use flocker_base::sync::locked;
-use flocker_base::{Name, WallTime};
+use flocker_base::{Name, StoreId, WallTime};
+use flocker_gossip::control::Kind;
 use flocker_gossip::map::Annotation;
 use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::exchange::driver::{Remote as _, receive};
 use flocker_protocol::exchange::{Answer, Operation, Piece, Place};
-use flocker_records::lifecycle::schedule::History;
+use flocker_records::lifecycle::schedule::{History, Version};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -80,6 +82,26 @@ async fn a_job_that_is_due_runs_on_one_node_and_its_result_moves_with_it() {
     let status = cluster.master_of(volume).await.api.status().await.unwrap();
     assert!(status.attention.iter().any(|problem| problem.text == "job app failed: exit code 3"));
     assert_eq!(history().runs.len(), 1);
+}
+
+#[tokio::test]
+async fn no_node_confirms_the_history_that_an_absent_node_has_of_a_removed_job() {
+    let (cluster, service) = cluster("x-flocker: {schedule: '0 0 29 2 *'}").await;
+    let (node, voter) = (&cluster.nodes[0], cluster.nodes[1].cx.me);
+    let history = || History::of(&node.cx.map_view(), service.id);
+    let version = Some(eventually("the schedule has begun", async || history().version).await);
+    let key = format!("schedule/{}/{}", service.id, StoreId::from_bytes([9; 16]));
+    let absent = Annotation::set(key, serde_json::to_vec(&history()).unwrap());
+    node.cx.map.edit_annotated(&[], &[absent]).unwrap();
+    let ask = async || {
+        cluster.converge().await;
+        let request = rpc::encode(&AddedRequest::JobVersion(service.id, version)).unwrap();
+        let answer = node.cx.wire.call(voter, Kind::Agent, request, Duration::from_secs(9)).await;
+        rpc::decode::<Version>(&answer.unwrap()).unwrap()
+    };
+    assert_eq!(ask().await, version);
+    node.run("flocker service rm app --yes").await.unwrap();
+    assert_eq!(ask().await, None);
 }
 
 #[tokio::test]
