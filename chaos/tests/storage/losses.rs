@@ -58,7 +58,10 @@ const fn command(storage: Storage, loss: Loss) -> &'static str {
                zfs destroy $old; done"
         }
         (Storage::Zfs, Loss::Record) => "rm zfs/records/$id",
-        (Storage::Zfs, Loss::Pool) => "zpool destroy -f tank",
+        // The pool is busy until ZFS has closed the files of the processes that were just killed.
+        (Storage::Zfs, Loss::Pool) => {
+            "for try in $(seq 50); do zpool destroy -f tank && exit; sleep 0.1; done; false"
+        }
         (_, Loss::StateDirectory) => "mv $PWD $PWD.gone",
     }
 }
