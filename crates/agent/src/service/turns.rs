@@ -54,9 +54,11 @@ fn wants_restart(cx: &Context, service: &ServiceSpec) -> bool {
         && cx.images.suffice_for(&service)
 }
 
-/// Whether a local member has yet to restart for its pending update.
+/// Whether a local member has yet to restart for its pending update. A stopped one has no restart to wait for.
 pub fn is_outdated(cx: &Context, service: &ServiceSpec) -> bool {
-    updates::pending(&cx.map_view(), service).is_some() && !cx.is_current(service)
+    !service.stopped
+        && updates::pending(&cx.map_view(), service).is_some()
+        && !cx.is_current(service)
 }
 
 fn is_broken(cx: &Context, instance: &Instance) -> bool {

@@ -179,6 +179,31 @@ async fn a_drain_starts_no_move_of_a_member_while_a_stopped_member_leaves_no_maj
 }
 
 #[tokio::test]
+async fn a_drain_moves_a_stopped_member_whose_update_is_pending() {
+    let file = |version: u8| {
+        let member = format!(
+            "{{image: 'db:{version}', expose: [1], volumes: [/data], x-flocker: {{member-of: db}}}}"
+        );
+        format!("services: {{a: {member}, b: {member}, c: {member}}}")
+    };
+    let cluster = TestCluster::with_containers(4).await;
+    cluster.up(&file(1)).await;
+    cluster.settle().await;
+    let first = &cluster.nodes[0];
+    let (node, instance) = cluster.running("a").await;
+    set_stopped(&first.cx, &first.service("a"), true).await.unwrap();
+    cluster.until_state("a", ServiceState::Stopped).await;
+    cluster.up(&file(2)).await;
+
+    let drain = NodeChange::Availability(Availability::Drained);
+    first.cx.map.edit([Edit::ChangeNode(node.cx.me, drain)]).unwrap();
+    eventually("its volume has moved", async || {
+        (cluster.master_of(instance.volume).await.cx.me != node.cx.me).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_rebalance_moves_nothing_while_a_node_of_the_region_is_suspected() {
     let cluster = TestCluster::in_regions(&["eu", "eu", "eu", "us"]).await;
     let prefer = |node| file(&format!("{{x-flocker: {{prefer: [node.hostname == {node}]}}}}"));
