@@ -151,11 +151,8 @@ impl Release {
         by: String,
         created: WallTime,
     ) -> Self {
-        let known = headers(view, project);
-        let ids = known.iter().flat_map(|release| release.seen.iter().chain([&release.id]));
-        let ascending: BTreeSet<ReleaseId> = ids.copied().collect();
-        let number = ascending.last().map_or(1, |id| id.number.saturating_add(1));
-        let seen: BTreeMap<_, _> = ascending.into_iter().map(|id| (id.node, id)).collect();
+        let seen = version_vector(&headers(view, project));
+        let number = seen.iter().map(|id| id.number.saturating_add(1)).max().unwrap_or(1);
         let whole = whole(view, project);
         Self {
             id: ReleaseId { number, node },
@@ -170,11 +167,19 @@ impl Release {
             point: None,
             stops: BTreeSet::new(),
             attempt: None,
-            seen: seen.into_values().collect(),
+            seen,
             slot: 0,
             parts: 0,
             checksum: String::new(),
         }
+    }
+
+    /// Makes it succeed only those releases of other nodes that its plan [knew](known). One that has arrived since
+    /// is then its rival, and the passes undo it.
+    pub fn set_planned_with(&mut self, known: &[ReleaseId]) {
+        let author = self.id.node;
+        self.seen.retain(|id| id.node == author);
+        self.seen.extend(known.iter().filter(|id| id.node != author));
     }
 
     /// The changes that store it with an encoded body, in place of an expired release.
@@ -225,6 +230,19 @@ impl Release {
     fn succeeds(&self, other: ReleaseId) -> bool {
         self.seen.iter().any(|seen| seen.node == other.node && seen.number >= other.number)
     }
+}
+
+/// The newest release of each node that is among these, or that one of them has seen.
+fn version_vector(releases: &[Release]) -> Vec<ReleaseId> {
+    let ids = releases.iter().flat_map(|release| release.seen.iter().chain([&release.id]));
+    let ascending: BTreeSet<ReleaseId> = ids.copied().collect();
+    let newest: BTreeMap<_, _> = ascending.into_iter().map(|id| (id.node, id)).collect();
+    newest.into_values().collect()
+}
+
+/// The version vector of the releases that a plan from this view takes into account.
+pub fn known(view: &MapView, project: &Name) -> Vec<ReleaseId> {
+    version_vector(&whole(view, project))
 }
 
 fn checksum(bytes: &[u8]) -> String {

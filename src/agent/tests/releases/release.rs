@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flocker_agent::state::operation_records::{self, Stored, Subject};
+use flocker_agent::state::operation_records::Subject;
 use flocker_base::Name;
 use flocker_gossip::map::Edit;
 use flocker_protocol::backup::Policy;
@@ -13,9 +13,10 @@ use flocker_records::annotations::BACKUP_POLICY;
 use flocker_releases::deployment::{converge, project_rollback, replacement};
 use flocker_releases::lifecycle;
 use flocker_releases_core::annotations::{RELEASE, RELEASE_PART};
-use flocker_releases_core::definitions::essence;
 use flocker_releases_core::target::Target;
 use tokio::sync::mpsc;
+
+mod arrivals;
 
 use crate::agent::api::exec::control;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
@@ -293,24 +294,6 @@ async fn a_release_is_not_applied_while_only_a_lost_master_has_its_edit() {
         cluster.settle().await;
     }
     panic!("every edit left its master before the partition");
-}
-
-#[tokio::test]
-async fn a_release_replaces_a_definition_that_arrives_while_its_point_is_taken() {
-    let all = ["db", "web"];
-    let cluster = start(3, &all).await;
-    let node = &cluster.nodes[0];
-    let mut arrived = node.service("web");
-    arrived.environment.insert("V".into(), "other".into());
-    let arrive = async {
-        let is_at_release = |it: &Stored| it.record.step.as_deref() == Some("release");
-        let mut map = node.cx.map.watch();
-        map.wait_for(|view| operation_records::all(view).iter().any(is_at_release)).await.unwrap();
-        node.cx.map.edit([Edit::PutService(arrived.clone())]).unwrap();
-    };
-    tokio::join!(arrive, deploy(node, "2", &all));
-    let target = Target::read(&node.cx.map_view(), &name("test")).unwrap();
-    assert!(target.body.replaces(&essence(&arrived)), "a later pass would leave it in place");
 }
 
 #[tokio::test]

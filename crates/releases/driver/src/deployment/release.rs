@@ -28,7 +28,7 @@ use flocker_releases_core::repetition::{self, Attempt};
 use flocker_releases_core::target::{Target, present};
 use flocker_releases_core::unfinished::{self, Unfinished};
 use flocker_releases_core::{
-    Body, Cause, Release, Undo, held, origins, passes, restore_points, summary,
+    Body, Cause, Release, ReleaseId, Undo, held, known, origins, passes, restore_points, summary,
 };
 
 use super::{converge, projects};
@@ -47,8 +47,11 @@ pub(super) struct Draft {
     pub(super) redefined: BTreeSet<Name>,
     /// As [`Body::has_new_data`].
     pub(super) has_new_data: bool,
-    /// The services that stay stopped until the caller starts them.
+    /// With new data, the services that stay stopped until the caller starts them.
     pub(super) held: BTreeSet<Name>,
+    /// The releases and the held services of the view that it was planned from. More can arrive before its commit.
+    known: Vec<ReleaseId>,
+    was_held: BTreeSet<Name>,
     /// The release that a rollback returns to.
     pub(super) returns_to: Option<u32>,
 }
@@ -77,6 +80,8 @@ impl Draft {
             redefined: BTreeSet::new(),
             has_new_data: false,
             held: BTreeSet::new(),
+            known: known(view, project),
+            was_held: held(view, project),
             returns_to: None,
         }
     }
@@ -90,18 +95,6 @@ impl Draft {
         let project = self.wanted.project.name.clone();
         let view = cx.map_view();
         self.wanted.complete(&view);
-        if !self.has_new_data {
-            self.held = held(&view, &project);
-            // A rollback or restore that is replaced before it has been applied leaves its services stopped.
-            if let Some(parent) = Target::read(&view, &project).filter(|it| it.body.has_new_data)
-                && !flocker_releases_core::is_applied(&view, &project)
-            {
-                let due = parent.body.definitions.specs().filter(|spec| !spec.stopped);
-                self.held.extend(due.map(|spec| spec.name.clone()));
-            }
-            self.held
-                .retain(|name| self.wanted.services.get(name).is_some_and(|own| own.spec.stopped));
-        }
         let mut committed = Committed::default();
         if op.kind() == Kind::Edit && self.changes_only_on_demand() {
             Box::pin(self.apply_unrecorded(cx, op)).await?;
@@ -333,6 +326,33 @@ impl Draft {
         }
     }
 
+    /// The services that are held once it is stored.
+    fn held_after(&self, view: &MapView) -> BTreeSet<Name> {
+        if self.has_new_data {
+            return self.held.clone();
+        }
+        let project = &self.wanted.project.name;
+        let mut all = held(view, project);
+        // Another node holds a service before it stops it.
+        let arrived = &all - &self.was_held;
+        // A rollback or restore that is replaced before it has been applied leaves its services stopped.
+        if let Some(parent) = Target::read(view, project).filter(|it| it.body.has_new_data)
+            && !flocker_releases_core::is_applied(view, project)
+        {
+            let due = parent.body.definitions.specs().filter(|spec| !spec.stopped);
+            all.extend(due.map(|spec| spec.name.clone()));
+        }
+        // A release without new data neither stops nor starts a service that exists.
+        let is_stopped = |Service { spec, .. }: &Service| {
+            view.service(&spec.id).map_or(spec.stopped, |listed| listed.stopped)
+        };
+        all.retain(|name| {
+            let wanted = self.wanted.services.get(name);
+            wanted.is_some_and(|own| is_stopped(own) || arrived.contains(name))
+        });
+        all
+    }
+
     fn write(
         &self,
         cx: &Context,
@@ -344,6 +364,8 @@ impl Draft {
         let view = cx.map_view();
         let now = cx.clock.wall();
         let mut release = Release::next(&view, project, cx.me, self.cause, op.by(), now);
+        release.set_planned_with(&self.known);
+        let still_held = self.held_after(&view);
         release.undo = Undo {
             release: flocker_releases_core::running(&view, project),
             ran: release.before.clone(),
@@ -358,7 +380,7 @@ impl Draft {
         let mut annotations = self.review_routes(&view).annotations;
         // Until a service starts, the data stays as it is.
         let is_unfinished =
-            !self.has_new_data && (self.cause == Cause::Down || !self.held.is_empty());
+            !self.has_new_data && (self.cause == Cause::Down || !still_held.is_empty());
         if let Some(mark) = unfinished::read(&view, project).filter(|_| is_unfinished) {
             let mark = Unfinished { release: Some(release.id), ..mark };
             annotations.push(unfinished::store(project, mark));
@@ -368,8 +390,8 @@ impl Draft {
             self.inherit_undo(&view, &mut release, &parent.release);
             annotations.extend(self.backup_policies(&view, &parent.body.definitions));
         }
-        if self.held != held(&view, project) {
-            annotations.push(RELEASE_HELD.set(project, &self.held));
+        if still_held != held(&view, project) {
+            annotations.push(RELEASE_HELD.set(project, &still_held));
         }
         annotations.extend(release.store(&view, project, body));
         cx.map.edit_annotated(&self.dismissals(&view), &annotations).map_err(|error| of_map(&error))
@@ -406,17 +428,15 @@ impl Draft {
     }
 }
 
-/// Another release may arrive while the restore point is taken, with or without its records. The new one succeeds
-/// it, so a later pass must not take those records for newer edits.
+/// Records may arrive ahead of their release while the restore point is taken. A later pass must not take them for
+/// newer edits.
 fn replace_arrivals(body: &mut Body, view: &MapView, project: &Name) {
-    let parent = Target::read(view, project).map(|parent| parent.body.definitions);
-    for mut arrived in parent.into_iter().chain([Definitions::read(view, project)]) {
-        // A route that is replaced and not wanted would be deleted.
-        arrived.routes.retain(|_, own| {
-            body.definitions.active_routes().any(|wanted| wanted.spec.key == own.spec.key)
-        });
-        body.replaced.extend(arrived.fingerprints());
-    }
+    let mut arrived = Definitions::read(view, project);
+    // A route that is replaced and not wanted would be deleted.
+    arrived.routes.retain(|_, own| {
+        body.definitions.active_routes().any(|wanted| wanted.spec.key == own.spec.key)
+    });
+    body.replaced.extend(arrived.fingerprints());
 }
 
 /// Makes a release of what the project runs, unless its current release says that.
