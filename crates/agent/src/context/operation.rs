@@ -138,6 +138,11 @@ impl Operation {
         self.record().command
     }
 
+    /// Changes the command with which a person continues it.
+    pub fn set_command(&self, command: String) {
+        self.claim.with(|record| record.command = command);
+    }
+
     pub fn current_step(&self) -> String {
         self.record().step.unwrap_or_default()
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use flocker_agent::context::operation::is_replacing_data;
-use flocker_agent::state::operation_records::Subject;
+use flocker_agent::context::operation::{self, is_replacing_data};
+use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_gossip::map::{Edit, NodeChange};
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::Removal;
@@ -12,6 +12,7 @@ use flocker_protocol::restore_points::PointRequest;
 use flocker_releases::deployment::{project_rollback, replacement};
 use flocker_releases::restore_point::requests;
 use flocker_releases_core::annotations::RESTORE_POINT;
+use flocker_replicate::Retention;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -19,7 +20,7 @@ use tokio::time::sleep;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
     ApiError, CloneSource, Destination, DownRequest, ErrorCode, MoveRequest, Operations as _,
-    ProjectRequest, RollbackRequest, ServiceRequest, ServiceState, VolumeRequest,
+    ProblemKind, ProjectRequest, RollbackRequest, ServiceRequest, ServiceState, VolumeRequest,
 };
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 use crate::manifest::route::rules::Rules;
@@ -317,6 +318,77 @@ async fn status_names_the_services_that_a_failed_rollback_has_left_stopped() {
         node.api.service(request, mpsc::channel(1).0).await.unwrap();
         assert_eq!(advice().await, [""; 0]);
     }
+}
+
+/// A cluster whose volume has been written to since the restore point `first`.
+async fn start_with_old_point() -> TestCluster {
+    let cluster = start(1, &["db:data"]).await;
+    take_point(&cluster, "first").await.unwrap();
+    cluster.touch("db", "/data", "later");
+    take_point(&cluster, "second").await.unwrap();
+    cluster
+}
+
+/// Leaves only the newest snapshot, as a full disk does.
+fn remove_old_snapshots(node: &TestNode) {
+    assert_ne!(node.cx.backend.prune(node.volume("data").id, &Retention::newest(1)).unwrap(), 0);
+}
+
+#[tokio::test]
+async fn a_rollback_stops_nothing_if_its_snapshots_are_removed_while_it_waits() {
+    let cluster = start_with_old_point().await;
+    let node = &cluster.nodes[0];
+    let subject = Subject::Project(name("test"));
+    let other = operation::begin(&node.cx, subject, Kind::Edit, "").await.unwrap();
+    let lose = async {
+        sleep(Duration::from_secs(1)).await;
+        remove_old_snapshots(node);
+        other.end(Ok(())).await.unwrap();
+    };
+    let error = tokio::join!(roll_back(node, to(Some("first"))), lose).0.unwrap_err();
+    assert_eq!(error.code, ErrorCode::NotFound, "{error}");
+    assert!(!node.service("db").stopped);
+}
+
+#[tokio::test]
+async fn a_rollback_whose_snapshots_are_removed_after_its_stop_advises_the_way_back() {
+    let cluster = start_with_old_point().await;
+    let node = &cluster.nodes[0];
+    let lose = async {
+        while !node.service("db").stopped {
+            sleep(Duration::from_millis(1)).await;
+        }
+        remove_old_snapshots(node);
+    };
+    let error = tokio::join!(roll_back(node, to(Some("first"))), lose).0.unwrap_err();
+    let problems = node.api.status_report().await.unwrap().problems;
+    let found = problems.into_iter().find(|it| it.kind == ProblemKind::OperationInterrupted);
+    let advice = found.unwrap().entry.command.unwrap();
+    assert!(error.hint.ends_with(&advice), "{error:?}");
+    roll_back(node, to(advice.split(' ').rev().nth(1))).await.unwrap();
+    cluster.until_state("db", ServiceState::Running).await;
+    assert_eq!(cluster.files("db", "/data"), ["later"]);
+}
+
+#[tokio::test]
+async fn a_repeated_rollback_whose_snapshots_are_gone_advises_the_way_back() {
+    let cluster = start_with_old_point().await;
+    let node = &cluster.nodes[0];
+    let project = name("test");
+    let subject = Subject::Project(project.clone());
+    let command = to(Some("first")).command();
+    let first = operation::begin(&node.cx, subject, Kind::Rollback, command).await.unwrap();
+    replacement::stop(&node.cx, &project, &mpsc::channel(1).0).await.unwrap();
+    let undo = replacement::keep_undo_point(&node.cx, &first, &project).await.unwrap();
+    drop(first);
+    remove_old_snapshots(node);
+
+    let error = roll_back(node, to(Some("first"))).await.unwrap_err();
+    let way_back = to(Some(&undo.name));
+    assert!(error.hint.ends_with(&way_back.command()), "{error:?}");
+    roll_back(node, way_back).await.unwrap();
+    cluster.until_state("db", ServiceState::Running).await;
+    assert_eq!(cluster.files("db", "/data"), ["later"]);
 }
 
 #[tokio::test]

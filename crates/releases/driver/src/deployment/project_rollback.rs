@@ -9,6 +9,7 @@ use flocker_agent::context::{capabilities, edits};
 use flocker_agent::service::bundles;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode, Progress};
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::route::rules::Rules;
 use flocker_protocol::releases::{Rollback, RolledBack};
@@ -36,6 +37,7 @@ const STOP: &str = "stop";
 const RESTORE_POINT: &str = "restore point";
 const DATA: &str = "data";
 const RELEASE: &str = "release";
+const TO_RETURN: &str = "to return to the data from before";
 
 /// What another agent needs to continue.
 #[derive(Serialize, Deserialize)]
@@ -63,9 +65,11 @@ pub async fn run(
     if request.data {
         replacement::check_names(&cx.map_view(), project)?;
     }
+    let checked = async {
+        Plan::new(&cx.map_view(), &request, cx.clock.wall())?.check(cx, request.is_plan).await
+    };
     let mut report =
-        Box::pin(Plan::new(&cx.map_view(), &request, cx.clock.wall())?.check(cx, request.is_plan))
-            .await?;
+        Box::pin(checked).await.map_err(|error| with_way_back(&cx.map_view(), &request, error))?;
     if request.is_plan {
         return Ok(report);
     }
@@ -81,7 +85,12 @@ pub async fn run(
         return Err(ApiError::new(ErrorCode::Busy, "the project has just got another release"));
     }
     let never_ready = plan.never_ready().clone();
-    drop(plan);
+    if request.data {
+        // Its snapshots may have been removed during the wait.
+        Box::pin(plan.check(cx, false)).await?;
+    } else {
+        drop(plan);
+    }
     record_present(cx, project)?;
     let from = flocker_releases_core::requested(&cx.map_view(), project);
     op.set_parameters(&Parameters { request: request.clone(), from })?;
@@ -89,8 +98,11 @@ pub async fn run(
 
     let result = Box::pin(advance(cx, &op, &request, &mut report, progress)).await;
     let awaited = Awaited::project(cx, project);
-    let result =
-        result.map_err(|error| with_hint(after_change(error), &format!("to continue: {command}")));
+    let result = result.map_err(|error| {
+        let next = op.command();
+        let purpose = if next == command { "to continue" } else { TO_RETURN };
+        with_hint(after_change(error), &format!("{purpose}: {next}"))
+    });
     op.end_or_stand(result).await?;
     let ready = async {
         let left = awaited.until_applied(cx, READY_TIMEOUT, progress).await?;
@@ -99,6 +111,17 @@ pub async fn run(
     };
     Box::pin(ready).await.map_err(|error| with_hint(after_change(error), &report.text()))?;
     Ok(report)
+}
+
+/// Status advises repeating an unfinished rollback. If its data has gone since, the refusal names its undo point.
+fn with_way_back(view: &MapView, request: &Rollback, error: ApiError) -> ApiError {
+    let is_data_gone = request.data && error.code == ErrorCode::NotFound;
+    match replacement::way_back(view, &request.project) {
+        Some(undo) if is_data_gone && undo.point != request.point => {
+            with_hint(error, &format!("{TO_RETURN}: {}", undo.command()))
+        }
+        _ => error,
+    }
 }
 
 pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
@@ -117,8 +140,27 @@ pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(
     }
 }
 
-/// Runs the operation's current step, and those after it.
+/// Runs the remaining steps, and leaves the command that can end the operation after a failure.
 async fn advance(
+    cx: &Arc<ReleaseContext>,
+    op: &Operation,
+    request: &Rollback,
+    report: &mut RolledBack,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<(), ApiError> {
+    if request.data {
+        // An earlier attempt may have turned back.
+        op.set_command(request.command());
+    }
+    let result = Box::pin(run_steps(cx, op, request, report, progress)).await;
+    if request.data && result.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound) {
+        replacement::turn_back(cx, op, &request.project).await;
+    }
+    result
+}
+
+/// Runs the operation's current step, and those after it.
+async fn run_steps(
     cx: &Arc<ReleaseContext>,
     op: &Operation,
     request: &Rollback,

@@ -142,6 +142,26 @@ pub async fn keep_undo_point(
     Ok(point)
 }
 
+/// The rollback to the data from before an unfinished rollback or restore.
+pub(super) fn way_back(view: &MapView, project: &Name) -> Option<Rollback> {
+    let point = Some(unfinished::read(view, project)?.undo);
+    Some(Rollback { project: project.clone(), to: None, point, data: true, is_plan: false })
+}
+
+/// Gives up a rollback whose data is gone. From now on, status advises the return to its undo point.
+pub(super) async fn turn_back(cx: &Context, op: &Operation, project: &Name) {
+    let view = cx.map_view();
+    let Some((mark, undo)) = unfinished::read(&view, project).zip(way_back(&view, project)) else {
+        return;
+    };
+    op.set_command(undo.command());
+    let mark = Unfinished { rollback: Some(undo.command()), ..mark };
+    // The caller reports why the rollback has failed, and this error must not hide that.
+    if let Err(error) = edits::store(cx, vec![unfinished::store(project, mark)]).await {
+        tracing::warn!(%project, %error, "cannot record the way back from a failed rollback");
+    }
+}
+
 /// The point that undoes an operation, before it commits. If it repeats one whose success nobody has seen, that
 /// is the point from before the first, and a warning names the `latest`.
 pub fn undo_point(
