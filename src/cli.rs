@@ -18,13 +18,11 @@ pub mod storage {
 }
 
 /// Runs the command line of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     main_with(std::env::args_os().collect())
 }
 
 /// Runs a command line, which begins with the program's name.
-#[must_use]
 pub fn main_with(arguments: Vec<OsString>) -> ExitCode {
     #[cfg(target_os = "linux")]
     return flocker_cli::main(arguments, Some(&crate::agent::InProcess));

@@ -24,7 +24,7 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends debian-archive-keyring libc6-arm64-cross python3-venv qemu-user
-          rustup default 1.90
+          rustup default 1.100
           rustup component add rustfmt
           rustup target add aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-apple-darwin
       - run: scripts/test

@@ -9,7 +9,7 @@ ln -s "$python" "$root/usr/bin/python3"
 ln -s "$php" "$root/usr/bin/php"
 printf 'extension=%s\n' pdo mysqlnd pdo_mysql >"$root/etc/php/${php#php}/cli/php.ini"
 linked_from_conda mysql-client=8.4 mysql
-linked_from_conda nodejs=22 node
+linked_from_conda nodejs=26 node
 python3 -m pip install --quiet --no-compile --target "$root/usr/lib/python3/dist-packages" --python-version "${python#python}" \
   --only-binary :all: 'PyMySQL[rsa]' mysql-connector-python
 npm install --silent --prefix "$root" mysql2

@@ -144,9 +144,7 @@ step_newest_docker() {
 step_platforms() {
   need_packages debian-archive-keyring gcc-aarch64-linux-gnu libc6-arm64-cross libc6-dev-arm64-cross python3-venv qemu-user
   scripts/release --out "$scratch/platforms" linux-aarch64 macos-aarch64 macos-x86_64
-  # The whole tree for arm64, with the oldest supported Rust. Its standard library must be of the compiler's own version.
-  local prefix="$tools/arm64" target=aarch64-unknown-linux-gnu
-  need_conda "$prefix" cargo rust=1.90 "rust-std-$target=1.90"
-  PATH="$prefix/bin:$PATH" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
-    cargo check --locked --workspace --all-targets --features libzfs --target "$target" --target-dir "$prefix/target"
+  # The tests and tools for arm64. The line above has installed the target.
+  CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+    cargo check --locked --workspace --all-targets --features libzfs --target aarch64-unknown-linux-gnu --target-dir "$check_dir"
 }

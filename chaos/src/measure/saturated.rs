@@ -5,7 +5,6 @@
 //! To be used in a network namespace of one's own: what its loopback interface carries is then what the
 //! agents send. The room on the disk is bounded: each volume is written over, and old snapshots go.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -208,7 +207,7 @@ fn manifest(own: &str) -> String {
 ///
 /// # Errors
 /// If the volume cannot be written to.
-pub fn churn(volume: &Path) -> Result<Infallible> {
+pub fn churn(volume: &Path) -> Result<!> {
     let path = volume.join("churn");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
     let mut file = file.with_context(|| format!("cannot open {}", path.display()))?;
@@ -218,11 +217,11 @@ pub fn churn(volume: &Path) -> Result<Infallible> {
         file.seek(SeekFrom::Start(0)).context("cannot go back")?;
         for _ in 0..CHURN / BLOCK {
             // Xorshift: nothing that compresses, and nothing that was there before.
-            for word in block.chunks_exact_mut(8) {
+            for word in block.as_chunks_mut().0 {
                 state ^= state << 13;
                 state ^= state >> 7;
                 state ^= state << 17;
-                word.copy_from_slice(&state.to_le_bytes());
+                *word = state.to_le_bytes();
             }
             file.write_all(&block).context("cannot write")?;
             file.sync_data().context("cannot sync")?;

@@ -20,6 +20,8 @@ pub mod log_limit;
 pub mod protocol;
 pub mod settings_file;
 pub mod sync;
+#[cfg(feature = "tls")]
+pub mod tls;
 
 pub use clock::{BootTime, Clock, ManualClock, SystemClock, WallTime, nap};
 pub use epoch::{Epoch, Head, SnapshotSeq};

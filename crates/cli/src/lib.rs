@@ -56,7 +56,6 @@ use output::Ended;
 const READER_GONE: u8 = 141;
 
 /// Runs a command line, which begins with the program's name. Without an `agent`, this machine cannot be a node.
-#[must_use]
 pub fn main(mut arguments: Vec<OsString>, agent: Option<&'static dyn LocalAgent>) -> ExitCode {
     if let Some(outcome) = local::own_use(&arguments) {
         return outcome.unwrap_or_else(|error| failed(&error::of_any(&error), false));

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use bollard::Docker as Client;
 use bollard::errors::Error;
-use bollard::query_parameters::{ListContainersOptions, RemoveContainerOptions};
+use bollard::query_parameters::{
+    InspectImageOptions, ListContainersOptions, RemoveContainerOptions,
+};
 use flocker_base::ServiceId;
 
 pub mod images;
@@ -143,6 +145,9 @@ const ANSWER_SECONDS: u64 = 120;
 
 /// A Docker that takes longer to say that it is there is not.
 const PING_LIMIT: Duration = Duration::from_secs(2);
+
+/// No options for `inspect_image`, which cannot infer the type of a plain `None`.
+const DEFAULT_INSPECTION: Option<InspectImageOptions> = None;
 
 /// Speaks the version that this Docker knows.
 async fn connect(socket: &Path) -> Result<Client, String> {

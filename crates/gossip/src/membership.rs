@@ -390,10 +390,9 @@ impl Inner {
     fn next_generation(&self) -> Result<u64, MembershipError> {
         let damaged = MembershipError::Incarnation(self.local.incarnation.0);
         let add = |n: u16| n.checked_add(1);
-        let run =
-            self.generations.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(
-                |_all_used| MembershipError::Start("it was restarted too many times".to_owned()),
-            )?;
+        let run = self.generations.try_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(
+            |_all_used| MembershipError::Start("it was restarted too many times".to_owned()),
+        )?;
         chat_id::generation(self.local.incarnation, run).ok_or(damaged)
     }
 

@@ -155,8 +155,9 @@ fn build(text: &str, merges: Option<HashMap<usize, Merge>>) -> Result<Vec<Node>,
     let mut documents = Vec::new();
     while let Some((event, span)) = builder.next()? {
         match event {
-            Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
-            Event::StreamEnd => break,
+            Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {
+            }
+            Event::StreamEnd { .. } => break,
             _ if documents.len() == MAX_DOCUMENTS => {
                 let what = format!("the file has more than {MAX_DOCUMENTS} documents");
                 return Err(Problem::new(span.start.line(), "", what).hint("merge some of them"));
@@ -195,25 +196,25 @@ impl<'text> Builder<'text> {
             return Err(Problem::new(line, "", format!("nested deeper than {MAX_DEPTH} levels")));
         }
         let (value, anchor) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 check_tag(tag.as_deref(), line)?;
                 self.count(1, text.len(), line)?;
-                let plain = style == ScalarStyle::Plain;
+                let plain = matches!(style, ScalarStyle::Plain { .. });
                 let null = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let value = if null { Value::Null } else { Value::Scalar(text.into_owned()) };
                 (value, anchor)
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 check_tag(tag.as_deref(), line)?;
                 self.count(1, 0, line)?;
                 (self.list(line, depth)?, anchor)
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 check_tag(tag.as_deref(), line)?;
                 self.count(1, 0, line)?;
                 (self.map(line, depth)?, anchor)
             }
-            Event::Alias(anchor) => return self.alias(anchor, line, depth),
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, line, depth),
             _ => return Err(Problem::new(line, "", "expected a value")),
         };
         let node = Node { line, value };
@@ -230,7 +231,7 @@ impl<'text> Builder<'text> {
         let mut items = Vec::new();
         loop {
             match self.following(line)? {
-                (Event::SequenceEnd, _) => return Ok(Value::List(items)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Value::List(items)),
                 (event, span) => items.push(self.node(event, &span, depth + 1)?),
             }
         }
@@ -242,10 +243,10 @@ impl<'text> Builder<'text> {
         let mut merged = Vec::new();
         loop {
             let (event, span) = self.following(line)?;
-            if event == Event::MappingEnd {
+            if matches!(event, Event::MappingEnd { .. }) {
                 break;
             }
-            let plain = matches!(&event, Event::Scalar(_, ScalarStyle::Plain, ..));
+            let plain = matches!(&event, Event::Scalar { style: ScalarStyle::Plain { .. }, .. });
             let key = self.node(event, &span, depth + 1)?;
             let at = key.line;
             let Value::Scalar(text) = key.value else {
@@ -278,10 +279,12 @@ impl<'text> Builder<'text> {
     fn take_merge_tag(&mut self, event: &mut Event<'text>) -> Merge {
         let Some(merges) = &mut self.merges else { return Merge::Combine };
         let (anchor, tag) = match event {
-            Event::Scalar(_, _, anchor, tag)
-            | Event::SequenceStart(_, anchor, tag)
-            | Event::MappingStart(_, anchor, tag) => (*anchor, tag),
-            Event::Alias(anchor) => return merges.get(anchor).copied().unwrap_or_default(),
+            Event::Scalar { anchor_id: anchor, tag, .. }
+            | Event::SequenceStart { anchor_id: anchor, tag, .. }
+            | Event::MappingStart { anchor_id: anchor, tag, .. } => (*anchor, tag),
+            Event::Alias { anchor_id, .. } => {
+                return merges.get(anchor_id).copied().unwrap_or_default();
+            }
             _ => return Merge::Combine,
         };
         let merge = match tag.as_ref().map(|tag| tag.original()).as_deref() {

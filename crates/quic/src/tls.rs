@@ -257,7 +257,7 @@ pub(crate) fn ring_provider() -> Arc<CryptoProvider> {
             provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
             provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
-        ..provider::default_provider()
+        ..flocker_base::tls::provider()
     })
 }
 

@@ -1,6 +1,6 @@
 //! Files are real. Their owners are recorded, `fsync` takes virtual time, and a host has its own system directories.
 
-use std::ffi::{CStr, CString, c_char, c_int};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::Ordering;
@@ -50,11 +50,11 @@ replace! {
         real(fd)
     }
 
-    fn write(fd: c_int, bytes: *const u8, length: usize) -> isize = |me, real| {
+    fn write(fd: c_int, bytes: *const c_void, length: usize) -> isize = |me, real| {
         if me.process == 0 || !matches!(fd, 1 | 2) {
             return real(fd, bytes, length);
         }
-        let bytes = std::slice::from_raw_parts(bytes, length);
+        let bytes = std::slice::from_raw_parts(bytes.cast::<u8>(), length);
         me.world().processes[me.process].output[usize::from(fd == 2)].extend(bytes);
         length.cast_signed()
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flocker_base::{BootTime, Clock as _, SystemClock};
 use flocker_quic::{Accepted, Connection, Endpoint, EndpointConfig, Identity};
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::cipher_suite;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::version::TLS13;
 use rustls::{
@@ -211,7 +211,7 @@ impl Tls {
     fn new(identities: &[Identity; 2]) -> Result<Self> {
         let provider = Arc::new(CryptoProvider {
             cipher_suites: vec![cipher_suite::TLS13_AES_128_GCM_SHA256],
-            ..default_provider()
+            ..flocker_base::tls::provider()
         });
         let [_, far] = identities;
         let mut roots = RootCertStore::empty();

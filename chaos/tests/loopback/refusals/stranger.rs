@@ -47,7 +47,7 @@ pub(crate) async fn knock(
 }
 
 pub(crate) fn config(alpn: &[u8], identity: Option<&Identity>) -> Result<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -97,8 +97,6 @@ impl ServerCertVerifier for TrustsAnyone {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider()
-            .signature_verification_algorithms
-            .supported_schemes()
+        flocker_base::tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }

@@ -28,7 +28,7 @@ pub fn tls(roots: Option<&str>) -> Result<TlsConnector> {
     });
     ensure!(trusted > 0 || roots.is_none(), "the given roots contain no certificate");
     ensure!(trusted > 0, "this node has no root certificates: install ca-certificates");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(store)

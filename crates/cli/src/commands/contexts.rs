@@ -74,7 +74,7 @@ fn list(context: &Context) -> Result<(), Ended> {
     let mut rows = vec![(LOCAL.to_owned(), "-".to_owned(), context.socket().display().to_string())];
     for (name, entry) in &all.contexts {
         let hosts: Vec<String> = entry.hosts.iter().map(ToString::to_string).collect();
-        rows.push((clean(name), entry.cluster.short().to_string(), hosts.join(" ")));
+        rows.push((clean(name), entry.cluster.short(), hosts.join(" ")));
     }
     if context.quiet() {
         return output::result(&rows.iter().map(|row| format!("{}\n", row.0)).collect::<String>());

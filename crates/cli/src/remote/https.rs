@@ -81,7 +81,7 @@ fn trusting(file: Option<PathBuf>) -> Result<Arc<rustls::ClientConfig>, ApiError
         let text = format!("{AUTHORITIES}: cannot read a certificate from {}", path.display());
         return Err(ApiError::new(ErrorCode::Usage, text).hint("it must be a PEM file"));
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let builder =
         rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| ApiError::internal(error.to_string()))?;

@@ -23,7 +23,7 @@ use futures_util::StreamExt as _;
 use tokio::sync::Notify;
 
 use super::init_stub::{IDLE_ENTRYPOINT, PROGRAM};
-use super::{connect, label, remove};
+use super::{DEFAULT_INSPECTION, connect, label, remove};
 
 /// The id of the service that a container is the ambassador of.
 const SERVICE: &str = "org.flocker.ambassador";
@@ -210,13 +210,13 @@ impl DockerNetworks {
             let request = NetworkConnectRequest { container: id.clone(), endpoint_config };
             self.client.connect_network(network, request).await?;
         }
-        Ok(self.client.start_container(&id, None).await?)
+        Ok(self.client.start_container(&id, None).await.map(drop)?)
     }
 
     /// An image that has only the init stub.
     async fn image(&self) -> Result<String> {
         let name = format!("{REPOSITORY}:{}", &blake3::hash(PROGRAM).to_hex()[..12]);
-        if self.client.inspect_image(&name).await.is_ok() {
+        if self.client.inspect_image(&name, DEFAULT_INSPECTION).await.is_ok() {
             return Ok(name);
         }
         let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());

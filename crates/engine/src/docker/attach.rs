@@ -1,7 +1,6 @@
 //! The input and output of a command in a running container, or of a new container. A command is killed when
 //! nobody takes its output any more, and with its container.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use bollard::Docker as Client;
@@ -137,7 +136,7 @@ async fn feed(
     mut input: shim::Input,
     heard: &mut mpsc::Receiver<Input>,
     has_terminal: bool,
-) -> Infallible {
+) -> ! {
     let mut listens = true;
     while let Some(word) = heard.recv().await {
         let word = match word {

@@ -20,7 +20,8 @@ use flocker_model::{ContainerSpec, HealthCheck, Link};
 use super::attachment::{self, Attachment};
 use super::shim::Order;
 use super::{
-    init_stub, label, mounts, naming, network, no_docker, selinux, settings, standby, words,
+    DEFAULT_INSPECTION, init_stub, label, mounts, naming, network, no_docker, selinux, settings,
+    standby, words,
 };
 use crate::Container;
 use crate::group::Stat;
@@ -173,7 +174,7 @@ fn of_image(check: HealthConfig) -> HealthCheck {
 }
 
 async fn image(client: &Client, name: &str) -> Result<ImageInspect, String> {
-    client.inspect_image(name).await.map_err(|error| match error {
+    client.inspect_image(name, DEFAULT_INSPECTION).await.map_err(|error| match error {
         Error::DockerResponseServerError { status_code: 404, .. } => {
             format!("this node has no image '{name}': load or pull it here")
         }

@@ -10,14 +10,15 @@ use bollard::Docker as Client;
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{
-    CreateImageOptions, ImportImageOptions, ListImagesOptions, RemoveImageOptions, TagImageOptions,
+    CreateImageOptions, ExportImageOptions, ImportImageOptions, ListImagesOptions,
+    RemoveImageOptions, TagImageOptions,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
 pub use super::layers::MAX_FILE as MAX_LAYER_BYTES;
 use super::registry::{self, Login};
-use super::{connect, connect_for, layers, words};
+use super::{DEFAULT_INSPECTION, connect, connect_for, layers, words};
 
 /// A Docker that takes longer to say what it has hangs.
 const LOOK_DEADLINE: Duration = Duration::from_secs(10);
@@ -126,16 +127,13 @@ impl LocalImages {
     pub async fn architecture_of(&self, image: &str) -> Result<Option<String>, String> {
         let asked = async {
             // This is polled, and Docker runs several programs to report its version. So negotiate only after a failure.
-            let socket = self.0.display().to_string();
-            if let Ok(client) = Client::connect_with_unix(
-                &socket,
-                LOOK_DEADLINE.as_secs(),
-                bollard::API_DEFAULT_VERSION,
-            ) && let Ok(found) = client.inspect_image(image).await
+            // This client names no version of the API, so Docker uses its own.
+            if let Ok(client) = Client::connect_with_host(&format!("unix://{}", self.0.display()))
+                && let Ok(found) = client.inspect_image(image, DEFAULT_INSPECTION).await
             {
                 return Ok(Ok(found));
             }
-            Ok(connect(&self.0).await?.inspect_image(image).await)
+            Ok(connect(&self.0).await?.inspect_image(image, DEFAULT_INSPECTION).await)
         };
         match self.soon(asked).await? {
             // The containerd image store reports none for an image whose configuration is missing.
@@ -150,7 +148,8 @@ impl LocalImages {
     /// # Errors
     /// The image is not here, or Docker does not answer.
     pub async fn volumes_of(&self, image: &str) -> Result<Vec<String>, String> {
-        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        let asked =
+            async { Ok(connect(&self.0).await?.inspect_image(image, DEFAULT_INSPECTION).await) };
         let found = self.soon(asked).await?.map_err(|error| words(&error))?;
         let mut paths = found.config.and_then(|it| it.volumes).unwrap_or_default();
         paths.sort();
@@ -173,7 +172,7 @@ impl LocalImages {
     pub async fn details(&self, image: &str) -> Result<Option<ImageDetails>, String> {
         let asked = async {
             let client = connect(&self.0).await?;
-            match client.inspect_image(image).await {
+            match client.inspect_image(image, DEFAULT_INSPECTION).await {
                 Ok(found) => {
                     Ok(ImageDetails::new(image, found, client.client_version() >= ORIGIN_API))
                 }
@@ -235,7 +234,8 @@ impl LocalImages {
 
     /// The layers of an image, the lowest first; none if it is larger than that.
     pub async fn layers_of(&self, image: &str, most: u64) -> Result<Vec<String>, String> {
-        let asked = async { Ok(connect(&self.0).await?.inspect_image(image).await) };
+        let asked =
+            async { Ok(connect(&self.0).await?.inspect_image(image, DEFAULT_INSPECTION).await) };
         let found = self.soon(asked).await?.map_err(|error| words(&error))?;
         let fits = found.size.is_some_and(|size| u64::try_from(size).is_ok_and(|it| it <= most));
         let layers = found.root_fs.and_then(|it| it.layers).filter(|_| fits);
@@ -261,7 +261,9 @@ impl LocalImages {
             let mut most = 0;
             for image in images.iter().take(MAX_COMPARED) {
                 // One that is removed meanwhile has nothing to say.
-                let Ok(found) = client.inspect_image(&image.id).await else { continue };
+                let Ok(found) = client.inspect_image(&image.id, DEFAULT_INSPECTION).await else {
+                    continue;
+                };
                 let own = found.root_fs.and_then(|it| it.layers).unwrap_or_default();
                 let same = own.iter().zip(layers).take_while(|(own, wanted)| own == wanted);
                 most = most.max(same.count());
@@ -278,7 +280,9 @@ impl LocalImages {
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, String> {
         let client: Client = connect_for(&self.0, SAVE_SECONDS).await?;
         let one = with_tag(image);
-        Ok(client.export_image(&one).map_err(|error| io::Error::other(words(&error))))
+        Ok(client
+            .export_image(&one, None::<ExportImageOptions>)
+            .map_err(|error| io::Error::other(words(&error))))
     }
 
     /// The same, but the stream ends with an error if the archive lacks a layer. The containerd image

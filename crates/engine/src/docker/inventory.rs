@@ -153,12 +153,12 @@ impl Daemon {
 
     /// Stops a container with its own signal and grace period.
     pub async fn stop(&self, id: &str) -> Result<(), DaemonError> {
-        Ok(self.0.stop_container(id, None).await?)
+        Ok(self.0.stop_container(id, None).await.map(drop)?)
     }
 
     /// Starts a container, unless it runs.
     pub async fn start(&self, id: &str) -> Result<(), DaemonError> {
-        Ok(self.0.start_container(id, None).await?)
+        Ok(self.0.start_container(id, None).await.map(drop)?)
     }
 
     /// Whether Docker starts the container at each boot, even after it was stopped.

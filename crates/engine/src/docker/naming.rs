@@ -2,7 +2,6 @@
 //! name of its start, so a name never fails a start. No container of another owner is renamed or removed.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -63,8 +62,8 @@ pub(super) async fn create(
 }
 
 /// Renames a running container when its name becomes free, or its replica number changes. Cancel safe.
-pub(super) async fn keep(client: Client, order: &Order, id: String) -> Infallible {
-    let Some(wanted) = Wanted::of(order) else { return std::future::pending().await };
+pub(super) async fn keep(client: Client, order: &Order, id: String) -> ! {
+    let Some(wanted) = Wanted::of(order) else { std::future::pending::<!>().await };
     let (mut held, mut is_reported, mut attempts) = (None, false, 0_u32);
     while held.is_none() || wanted.replica.is_some() {
         if let Some(name) = wanted.name().filter(|name| held.as_ref() != Some(name)) {

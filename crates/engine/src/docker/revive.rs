@@ -30,7 +30,7 @@ pub async fn revive(socket: &Path, driver: &str) -> Result<Vec<String>, String> 
         }
         let name = found.name.unwrap_or(id.clone()).trim_start_matches('/').to_owned();
         match client.start_container(&id, None).await {
-            Ok(()) => revived.push(name),
+            Ok(_) => revived.push(name),
             Err(error) => {
                 tracing::info!(name, error = words(&error), "its volume is not available yet");
             }

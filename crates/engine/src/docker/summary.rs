@@ -10,7 +10,7 @@ use bollard::query_parameters::{
 use serde_json::json;
 
 use super::attach::Console;
-use super::{Place, exec, init_stub, no_docker, words};
+use super::{DEFAULT_INSPECTION, Place, exec, init_stub, no_docker, words};
 use crate::exec::{Attached, Output, Session};
 
 const TIMEOUT_SECONDS: u64 = 10;
@@ -34,7 +34,9 @@ async fn describe(client: &Client, id: String) -> Result<String, bollard::errors
     let filters = Some(HashMap::from([("id".to_owned(), vec![id])]));
     let options = ListContainersOptions { all: true, filters, ..Default::default() };
     let listed = client.list_containers(Some(options)).await?.pop().unwrap_or_default();
-    let image = client.inspect_image(listed.image_id.as_deref().unwrap_or_default()).await;
+    let image = client
+        .inspect_image(listed.image_id.as_deref().unwrap_or_default(), DEFAULT_INSPECTION)
+        .await;
     let image = image.unwrap_or_default();
     let summary = json!({
         "id": listed.id,

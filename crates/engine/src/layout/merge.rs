@@ -66,7 +66,7 @@ impl Files {
             let path = PathBuf::from(OsStr::from_bytes(path));
             let is_inside =
                 path.components().all(|it| matches!(it, std::path::Component::Normal(_)));
-            Some((path, Hash::from_hex(hash).ok()?)).filter(|_| is_inside)
+            is_inside.then_some((path, Hash::from_hex(hash).ok()?))
         };
         Some(Self { fingerprint, hashes: records.map(entry).collect::<Option<_>>()? })
     }

@@ -1,7 +1,6 @@
 //! A command in a service's place with input and output of its own: pipes, or a terminal. It is killed
 //! when nobody takes what it says any more, and with its service.
 
-use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -220,7 +219,7 @@ async fn feed(
     input: pipe::Sender,
     terminal: Option<OwnedFd>,
     mut words: mpsc::Receiver<Input>,
-) -> Infallible {
+) -> ! {
     let mut input = Some(input);
     while let Some(word) = words.recv().await {
         let bytes = match (word, &terminal) {

@@ -161,7 +161,7 @@ pub fn check(
     let untrusted = |error: &dyn std::fmt::Display| OutsideError::Untrusted(error.to_string());
     let mut roots = RootCertStore::empty();
     roots.add(authority_cert.to_vec().into()).map_err(|e| untrusted(&e))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .map_err(|e| untrusted(&e))?;

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::AsyncWriteExt as _;
@@ -41,7 +41,7 @@ pub(crate) async fn begin(reached: Backend) -> io::Result<(Backend, Chain)> {
             "the server sent data before the TLS handshake",
         ));
     }
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

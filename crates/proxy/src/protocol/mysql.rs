@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
@@ -81,7 +80,7 @@ struct Met {
 pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     let (greeting, tls) = greeting(&caller).await;
     let mut random = [0; 24];
-    let filled = ring::default_provider().secure_random.fill(&mut random);
+    let filled = flocker_base::tls::provider().secure_random.fill(&mut random);
     filled.map_err(|error| io::Error::other(rustls::Error::from(error)))?;
     let [a, b, c, d, challenge @ ..] = random;
     // Far from what servers count up to, and positive wherever it is read.

@@ -92,7 +92,7 @@ impl Identity {
 }
 
 fn server() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
-    Ok(ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    Ok(ServerConfig::builder_with_provider(Arc::new(flocker_base::tls::provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth())
 }
@@ -135,7 +135,7 @@ impl Certificate {
             Err(pem::Error::NoItemsFound) => return Err(CertificateError::NoKey),
             Err(error) => return Err(malformed(error)),
         };
-        let key = Arc::new(CertifiedKey::from_der(chain, key, &ring::default_provider())?);
+        let key = Arc::new(CertifiedKey::from_der(chain, key, &flocker_base::tls::provider())?);
         let mut config =
             server()?.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&key))));
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();

@@ -54,7 +54,7 @@ impl Listener {
     }
 
     pub(super) async fn reply(&self, Addresses { client, local }: Addresses, contents: &[u8]) {
-        let src_ip = Some(local.ip()).filter(|_| self.bound.ip().is_unspecified());
+        let src_ip = self.bound.ip().is_unspecified().then_some(local.ip());
         let transmit =
             Transmit { destination: client, ecn: None, contents, segment_size: None, src_ip };
         let send = || self.state.try_send((&self.socket).into(), &transmit);

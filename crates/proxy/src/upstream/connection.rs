@@ -67,6 +67,7 @@ impl Sender {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "hyper returns the request that it could not send")]
     fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = Answered> + use<> {
         match self {
             Self::Plain(sender) => Either::Left(sender.try_send_request(request)),

@@ -365,7 +365,7 @@ async fn a_tls_client_reaches_the_service_that_it_names() {
 
 /// What a TLS client says first.
 fn hello(name: &str) -> Vec<u8> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

@@ -161,7 +161,7 @@ pub(crate) fn index(path: &Path) -> Result<Vec<Slot>> {
         return Err(damaged("its index does not match its checksum"));
     }
     let mut slots = Vec::with_capacity(index.len() / INDEX_ENTRY);
-    for entry in index.chunks_exact(INDEX_ENTRY) {
+    for entry in index.as_chunks::<INDEX_ENTRY>().0 {
         let mut frame = [0; FRAME_HEADER];
         frame[..32].copy_from_slice(&entry[..32]);
         frame[32..].copy_from_slice(&entry[40..]);

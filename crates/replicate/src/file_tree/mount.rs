@@ -249,7 +249,7 @@ impl View {
             if offset == at {
                 // The system looks at these two by itself.
                 let attributes = attributes(number, &self.look(&folder)?);
-                if reply.add(number, at + 1, name, &KEPT, &attributes, Generation(0)) {
+                if reply.add(at + 1, name, &KEPT, &attributes, Generation(0)) {
                     return Ok(());
                 }
                 offset += 1;
@@ -261,7 +261,7 @@ impl View {
             let attributes = self.known(&path, &info);
             let name = OsStr::from_bytes(&info.name);
             offset += 1;
-            if reply.add(attributes.ino, offset, name, &KEPT, &attributes, Generation(0)) {
+            if reply.add(offset, name, &KEPT, &attributes, Generation(0)) {
                 // It did not fit, so the system knows nothing of it.
                 self.forget_one(attributes.ino, 1);
                 break;

@@ -139,7 +139,7 @@ impl Library {
 #[expect(unsafe_code, reason = "a library may do anything when it is opened")]
 fn find() -> Option<Functions> {
     // SAFETY: it is the library that the machine's own ZFS programs open.
-    let open = |name: &&str| unsafe { libloading::Library::new(name) }.ok();
+    let open = |name: &&str| unsafe { libloading::Library::new(*name) }.ok();
     let found = Functions::find(NAMES.iter().find_map(open)?);
     let found = found.inspect_err(|error| tracing::info!(%error, "libzfs is not used")).ok()?;
     // SAFETY: these two take no more than each other's answer. The crate would use a null one.

@@ -98,7 +98,7 @@ fn read_guid(text: &str) -> Option<Guid> {
         return None;
     }
     let mut guid = [0; 16];
-    for (byte, pair) in guid.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in guid.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
     }
     Some(guid)

@@ -62,7 +62,7 @@ fn load(path: &Path) -> Result<Arc<rustls::ServerConfig>> {
     // Its errors name the fault, and show nothing of the key.
     flocker_proxy::Certificate::from_pem(&pem)?;
     let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>()?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

@@ -30,11 +30,16 @@ impl Credentials for Tokens {
 async fn a_call_needs_a_valid_token_with_its_role() {
     let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).expect("a key");
-    let server = rustls::ServerConfig::builder().with_no_client_auth();
+    let provider = Arc::new(flocker_base::tls::provider());
+    let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider));
+    let server =
+        server.with_safe_default_protocol_versions().expect("usable").with_no_client_auth();
     let tls = server.with_single_cert(vec![own.cert.der().clone()], key).expect("usable").into();
     let mut roots = RootCertStore::empty();
     roots.add(own.cert.der().clone()).expect("a root");
-    let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let client =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let client = client.expect("usable").with_root_certificates(roots).with_no_client_auth();
     let client = TlsConnector::from(Arc::new(client));
     let tokens = Arc::new(Tokens { tls, revoked: false.into() });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listens");

@@ -308,7 +308,7 @@ fn victim() {
     let db = Arc::new(Database::create(Path::new(&path)).expect("opens the database"));
     let map = Map::open(db, store_id(1), clock()).expect("opens the map");
     println!("opened {}", map.view().volumes().count());
-    for number in u32::try_from(map.view().volumes().count()).expect("few").. {
+    for number in u32::try_from(map.view().volumes().count()).expect("few")..u32::MAX {
         map.edit([
             Edit::PutVolume(volume(number, &format!("v{number}"))),
             Edit::PutRoute(route(&format!("h{number}"), 1)),

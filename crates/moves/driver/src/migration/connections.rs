@@ -284,7 +284,7 @@ pub async fn inspected(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
 pub(crate) fn preview(cx: &Context, volume: VolumeId) -> Vec<ConnectionGroup> {
     let mut groups = Vec::new();
     for (id, _) in timeouts(cx, volume) {
-        let name = name_of(cx, id).to_string();
+        let name = name_of(cx, id);
         let requests = (ConnectionOutcome::Awaited, "a request is in progress");
         let (all, streams) = (cx.proxy.stats(id).in_flight, cx.proxy.streams(id));
         groups.push(ConnectionGroup::new(&name, "http", all.saturating_sub(streams), requests));

@@ -231,8 +231,8 @@ pub(crate) fn material(
         made
     };
     let [for_nonce, for_key, for_mac] = match from {
-        Role::Client => [b'A', b'C', b'E'],
-        Role::Server => [b'B', b'D', b'F'],
+        Role::Client => *b"ACE",
+        Role::Server => *b"BDF",
     };
     Material {
         cipher,

@@ -159,7 +159,7 @@ async fn listen(here: SocketAddr, config: &ProxyConfig) -> io::Result<TcpListene
     let (first, last) = (*config.data_ports.start(), *config.data_ports.end());
     let width = u32::from(last - first) + 1;
     let mut random = [0; 4];
-    let source = rustls::crypto::ring::default_provider().secure_random;
+    let source = flocker_base::tls::provider().secure_random;
     source
         .fill(&mut random)
         .map_err(|_none| io::Error::other("cannot generate a random number"))?;

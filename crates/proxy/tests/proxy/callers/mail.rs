@@ -64,7 +64,7 @@ pub(super) fn certificate() -> (Certificate, TlsConnector) {
     let pem = cert.pem() + &signing_key.serialize_pem();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(cert.der().to_vec())).expect("a root");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

@@ -7,7 +7,6 @@ use std::time::Duration;
 use flocker_base::Protocol;
 use flocker_proxy::{Certificate, Drained, Place};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
-use rustls::crypto::ring;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -255,7 +254,7 @@ fn tls() -> Tls {
         generate_simple_self_signed(vec![HOST.to_owned()]).expect("a certificate");
     let text = cert.pem() + &signing_key.serialize_pem();
     let node = Certificate::from_pem(text.as_bytes()).expect("a certificate");
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).expect("a key");
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

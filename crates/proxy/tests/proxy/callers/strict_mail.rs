@@ -18,7 +18,7 @@ type Script = fn(&str, bool) -> &'static str;
 async fn server(mesh: &Mesh, greeting: &'static str, script: Script) -> SocketAddr {
     let own = rcgen::generate_simple_self_signed(["server".to_owned()]).expect("the server works");
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).expect("the server works");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let tls = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let tls = tls
         .expect("the server works")

@@ -42,7 +42,7 @@ impl Stranger {
 }
 
 pub(super) fn config(alpn: &[u8], identity: Option<&Identity>) -> ClientConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flocker_base::tls::provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("versions")
@@ -95,8 +95,6 @@ impl ServerCertVerifier for TrustsAnyone {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider()
-            .signature_verification_algorithms
-            .supported_schemes()
+        flocker_base::tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }

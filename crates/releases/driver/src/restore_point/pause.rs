@@ -4,7 +4,6 @@
 //! Starts, stops and fencing do not wait for a pause. They are detected, and exclude the volume.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -77,7 +76,7 @@ impl Pause {
 
     /// Resumes the writers after [`MAX_PAUSE`], even if the snapshot's thread is stuck on its disk. Poll it for as long
     /// as the snapshot runs. Cancel safe.
-    pub async fn enforce_limit(&self) -> Infallible {
+    pub async fn enforce_limit(&self) -> ! {
         self.began.notified().await;
         tokio::time::sleep(MAX_PAUSE).await;
         self.expire();

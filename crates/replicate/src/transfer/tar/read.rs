@@ -322,7 +322,8 @@ fn layout(
         }
     };
     let (size, numbers) = size.zip(numbers).ok_or_else(bad_map)?;
-    let ranges: Vec<(u64, u64)> = numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let ranges: Vec<(u64, u64)> =
+        numbers.as_chunks().0.iter().map(|&[offset, length]| (offset, length)).collect();
     let end = ranges.iter().try_fold(0, |end, (offset, length)| {
         offset.checked_add(*length).filter(|_| *offset >= end)
     });
