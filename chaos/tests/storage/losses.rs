@@ -236,6 +236,12 @@ impl Cluster {
             self.switch_on(&Vec::from_iter((0..NODES.len()).filter(|node| !is_lost(node)))).await?;
         }
         self.await_service(through).await?;
+        if (self.storage, loss) == (Storage::Zfs, Loss::Snapshots) && is_master && is_running {
+            // The dataset may have been rolled back. A failover after the next write would lose that write.
+            let status = self.mesh.status(through).await?;
+            let has_left = running_on(&status).is_none_or(|node| node != NODES[victim].0);
+            ensure!(has_left, "the service has started on a dataset without its snapshots");
+        }
         self.append(through, "march").await?;
         let outcome = self.await_copy_or_problem(victim, through).await?;
         self.await_service(through).await?;

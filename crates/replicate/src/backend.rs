@@ -411,6 +411,9 @@ pub trait Backend: Send + Sync + Debug {
         Ok(self.list(volume)?.last().map(|info| info.head))
     }
 
+    /// Drops what is cached about the volume, so that [`Self::check_presence`] notices changes made by hand.
+    fn invalidate(&self, _volume: VolumeId) {}
+
     /// Durably replaces a line of at most 8,000 bytes that is kept with the volumes. A caller that changes it now and
     /// then can tell whether the storage has gone back in time.
     ///

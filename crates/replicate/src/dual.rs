@@ -482,6 +482,11 @@ impl Backend for DualBackend {
         self.current(volume)?.check_presence(volume)
     }
 
+    fn invalidate(&self, volume: VolumeId) {
+        self.pool.invalidate(volume);
+        self.plain.invalidate(volume);
+    }
+
     fn reset_lost_live(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
         self.exclusively(volume, |copies| copies.current.reset_lost_live(volume, keep))
     }

@@ -507,6 +507,12 @@ impl Backend for ZfsBackend {
         self.volume(volume)?.check_presence()
     }
 
+    fn invalidate(&self, volume: VolumeId) {
+        if let Some(volume) = self.opened().get(&volume) {
+            volume.forget();
+        }
+    }
+
     fn reset_lost_live(&self, volume: VolumeId, _keep: &Keep) -> Result<()> {
         self.volume(volume)?.reset_lost_live()
     }

@@ -274,7 +274,7 @@ async fn take(cx: &Arc<Context>, volume: &VolumeSpec, id: &str) -> Result<Option
     if cx.service_of(volume.id).is_some() || cx.instance_of(volume.id).is_some() {
         return Ok(None);
     }
-    if !flocker_agent::volume::presence::check(cx, volume.id)
+    if !flocker_agent::volume::presence::check_before_start(cx, volume.id)
         .await
         .map_err(|error| error.to_string())?
     {

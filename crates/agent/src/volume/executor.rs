@@ -296,7 +296,7 @@ async fn start(
         cx.leases.release(volume, Some(target)).await?;
         return Ok(());
     }
-    if !presence::check(cx, volume).await? {
+    if !presence::check_before_start(cx, volume).await? {
         return Ok(());
     }
     let unused = cx.docker_volumes.unused(&cx.name, spec);

@@ -70,6 +70,14 @@ pub async fn check(cx: &Context, volume: VolumeId) -> Result<bool, StepError> {
     }
 }
 
+/// Like [`check`], but does not trust a cache. If the loss were noticed only later, the failover would lose what the
+/// new writer had acknowledged.
+pub async fn check_before_start(cx: &Context, volume: VolumeId) -> Result<bool, StepError> {
+    let backend = Arc::clone(&cx.backend);
+    spawn_blocking(move || backend.invalidate(volume)).await?;
+    check(cx, volume).await
+}
+
 async fn check_writable(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<bool, StepError> {
     let presence = &cx.volumes.presence;
     let is_settled = || cx.volumes.promoted.is_writable(volume, epoch);
