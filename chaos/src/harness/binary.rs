@@ -29,10 +29,12 @@ pub fn flocker() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The folder of the binaries that were built with this program: tests lie one below it.
+/// The folder of the binaries that were built with this program. Cargo puts a test in `build/PACKAGE/HASH/out` below it.
 fn profile(program: &Path) -> Option<&Path> {
     let folder = program.parent()?;
-    if folder.ends_with("deps") { folder.parent() } else { Some(folder) }
+    let build =
+        folder.ancestors().nth(3).filter(|it| it.ends_with("build") && folder.ends_with("out"));
+    build.map_or(Some(folder), Path::parent)
 }
 
 #[cfg(test)]
@@ -41,7 +43,9 @@ mod tests {
 
     #[test]
     fn tests_and_other_programs_find_the_same_folder() {
-        for program in ["target/release/deps/moves-1f", "target/release/measure"] {
+        for program in
+            ["target/release/build/flocker-chaos/1f/out/moves-1f", "target/release/measure"]
+        {
             assert_eq!(profile(Path::new(program)), Some(Path::new("target/release")));
         }
     }
