@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::Path;
 
+/// The lock file has the dependencies for all platforms. This one is compiled only for WebAssembly.
+const WEB_ONLY: &str = "js-sys";
+
 pub(crate) struct Workspace {
     /// Each crate's package, by its directory below `crates/`.
     packages: BTreeMap<String, String>,
@@ -39,6 +42,7 @@ impl Workspace {
         let mut dependencies = BTreeMap::<String, Vec<String>>::new();
         for entry in lock_file.split("[[package]]").skip(1) {
             let listed = entry.lines().filter_map(|line| line.strip_prefix(" \"")).map(first_name);
+            let listed = listed.filter(|package| package != WEB_ONLY);
             dependencies.entry(package_name(entry)).or_default().extend(listed);
         }
         // For the workspace's own crates, the lock file also lists dev-dependencies.
