@@ -59,9 +59,9 @@ impl Neighbour {
         });
     }
 
-    /// It was heard. Whether it had left no ping unanswered for too long.
-    pub(super) fn was_heard(&mut self, now: BootTime, next_ping: BootTime) -> bool {
-        self.heard = now;
+    /// Records that this node or another has heard it at that time. Returns whether it had missed no ping.
+    pub(super) fn was_heard(&mut self, at: BootTime, next_ping: BootTime) -> bool {
+        self.heard = self.heard.max(at);
         self.ping_at = next_ping;
         self.waiting.take().is_none_or(|waiting| waiting.misses == 0)
     }

@@ -18,7 +18,7 @@ fn percentile(times: &[Duration], percent: usize) -> Duration {
 }
 
 fn every_kill_is_known(nodes: usize, death: Death, rounds: u64, bound: Duration) {
-    let times = kill_times(nodes, death, rounds);
+    let times = kill_times(nodes, death, false, rounds);
     let (median, worst) = (percentile(&times, 50), percentile(&times, 100));
     println!(
         "{nodes} nodes, {death:?}: known to all after {median:?} (median), {:?} (90 %), {worst:?} \
@@ -40,6 +40,15 @@ fn a_killed_process_is_known_to_all_soon() {
 fn a_lost_host_is_known_to_all_by_two_who_do_not_hear_it() {
     for (nodes, rounds) in [(4, 50), (20, 50), (100, 3), (300, 1)] {
         every_kill_is_known(nodes, Death::Host, rounds, Duration::from_millis(4_500));
+    }
+}
+
+#[test]
+fn a_lost_host_is_noticed_although_one_neighbour_had_only_hearsay_of_it() {
+    for nodes in [3, 4, 5] {
+        let worst = percentile(&kill_times(nodes, Death::Host, true, 300), 100);
+        println!("{nodes} nodes: known to all after {worst:?} at most");
+        assert!(worst <= Duration::from_millis(4_500), "{nodes} nodes: {worst:?}");
     }
 }
 

@@ -16,14 +16,26 @@ fn settled(seed: u64, nodes: usize) -> World {
     world
 }
 
-/// How long it takes until all know, over and over.
-pub(super) fn kill_times(nodes: usize, death: Death, rounds: u64) -> Vec<Duration> {
+/// How long all nodes take to notice a death, for each seed. With `has_bad_link`, one neighbour has already been unable
+/// to reach the victim for a few seconds.
+pub(super) fn kill_times(
+    nodes: usize,
+    death: Death,
+    has_bad_link: bool,
+    rounds: u64,
+) -> Vec<Duration> {
     (0..rounds)
         .map(|seed| {
             let mut world = settled(seed, nodes);
             let quiet = Duration::from_millis(world.random.random_range(0..3_000));
             world.run_for(quiet);
             let victim = world.random.random_range(0..nodes);
+            if has_bad_link {
+                let neighbour = (victim + 1) % nodes;
+                world.cuts.extend([(neighbour, victim), (victim, neighbour)]);
+                let lead = Duration::from_millis(world.random.random_range(0..3_000));
+                world.run_for(lead);
+            }
             world.kill(victim, death);
             let (killed, end) = (world.now, world.now + Duration::from_secs(30));
             let all_know = |world: &World| {

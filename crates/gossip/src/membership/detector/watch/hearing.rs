@@ -122,7 +122,8 @@ impl Watch {
         let Some(waiting) = &mut neighbour.waiting else { return };
         let heard_there = now.saturating_sub(unheard);
         if misses == 0 && heard_there > waiting.since {
-            neighbour.was_heard(now, now + AGAIN);
+            // Hearsay keeps its age. Otherwise two nodes could renew it for each other for ever.
+            neighbour.was_heard(heard_there, now + AGAIN);
             if self.unheard.remove(&subject) {
                 self.commands.push(Command::Changed);
                 self.reshape(now);
