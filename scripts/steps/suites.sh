@@ -36,7 +36,10 @@ step_fuzz() {
   if [ -n "${FUZZ_SECONDS:-}" ]; then scripts/fuzz all "$FUZZ_SECONDS"; else scripts/fuzz --short; fi
 }
 
-step_mutants() { scripts/mutants; }
+step_mutants() {
+  command -v rsync >/dev/null || need_packages rsync
+  scripts/mutants
+}
 
 step_simulate() {
   # flocker-fuzz has no library. It depends on the whole product, so the dependencies keep their features.
