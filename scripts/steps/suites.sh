@@ -18,10 +18,10 @@ step_server() {
 }
 
 step_power_cuts() {
-  need_release
+  need_release_files
   need_packages e2fsprogs mmdebstrap
   need_qemu
-  scripts/checks/power-cuts "$FLOCKER_BIN"
+  scripts/checks/power-cuts "$new_release/$native_binary"
 }
 
 step_openzfs() {
