@@ -4,7 +4,7 @@ use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_manifest::route::rules::{inherits, needs_rule};
-use flocker_model::{ServiceSpec, VolumeSpec};
+use flocker_model::{RouteSpec, ServiceSpec, VolumeSpec};
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::updates;
 
@@ -147,6 +147,22 @@ fn is_removed_by_release(
 
 fn is_deleted(view: &MapView, id: ServiceId) -> bool {
     view.deleted(&ServiceSpec::key_of(&id)).is_some()
+}
+
+/// Whether a route leads to a deleted service. One side of a partition can write it while the other deletes that.
+pub fn is_dangling(view: &MapView, route: &RouteSpec) -> bool {
+    is_deleted(view, route.service)
+}
+
+/// Whether a release of this project has defined the service, under this id or under one of its successors.
+pub fn was_released(view: &MapView, project: &Name, service: ServiceId) -> bool {
+    let service = living_id(view, service);
+    let all = whole(view, project);
+    let mut bodies = all.iter().filter_map(|release| release.body(view, project));
+    bodies.any(|body| {
+        let defined = body.definitions.specs().map(|spec| spec.id);
+        defined.chain(body.removed.iter().copied()).any(|id| living_id(view, id) == service)
+    })
 }
 
 /// The id under which a deleted service returns. All nodes derive the same.

@@ -17,6 +17,7 @@ use flocker_releases_core::target::Target;
 use tokio::sync::mpsc;
 
 mod arrivals;
+mod dangling_routes;
 
 use crate::agent::api::exec::control;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
