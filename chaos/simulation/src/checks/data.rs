@@ -11,7 +11,7 @@ use flocker_simulator::now;
 use super::{Check, STOPPING};
 use crate::cluster;
 use crate::effects::Effect;
-use crate::history::{Action, History, Loss, Write, history};
+use crate::history::{Action, History, Loss, Outcome, Write, history};
 use crate::projects::{STORE, Service, servers};
 
 #[cfg(test)]
@@ -243,9 +243,19 @@ fn request_for(
             commands.any(|other| other.effects.reaches(Effect::SetBack, service))
         })
     };
+    // A backup that runs while a new volume's service starts may have that volume from before its first write.
+    let may_restore_empty = |action: &Action| {
+        let is_early_backup = |backup: &Action| {
+            backup.text.contains("backup create")
+                && backup.concerns(service.project)
+                && backup.outcome != Outcome::Refused
+                && backup.overlaps(first.started, first.at)
+        };
+        action.text.contains("backup restore") && history.actions.iter().any(is_early_backup)
+    };
     let is_earlier = |action: &Action| match next.previous {
         Some(found) => history.writes[found].at <= action.ended,
-        None => is_first_snapshot_late || was_emptied(action),
+        None => is_first_snapshot_late || was_emptied(action) || may_restore_empty(action),
     };
     // A deleted volume is replaced by another, even if a container that was starting has still written to it.
     let deletion = history

@@ -102,7 +102,15 @@ pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
     let (service, Some(deployed)) = (container.service, history.deployments.get(&release)) else {
         return false;
     };
-    let ran_before = history.starts.iter().rfind(|(at, own, _)| *own == service && at <= deployed);
+    // A `down` records what runs when it begins. An update can still start a container before that is removed.
+    let is_during_down = |at: Duration| {
+        let mut commands = history.causes(Effect::Undefine, service.project, at, at);
+        commands.any(|command| command.effects.subject.is_none() && command.overlaps(at, at))
+    };
+    let ran_before = history
+        .starts
+        .iter()
+        .rfind(|(at, own, _)| *own == service && at <= deployed && !is_during_down(*at));
     let reached =
         history.starts.iter().find(|(_, own, other)| *own == service && *other == release);
     let reached = reached.map_or(Duration::MAX, |(at, ..)| *at);

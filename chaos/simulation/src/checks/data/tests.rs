@@ -63,6 +63,20 @@ fn a_rollback_does_not_explain_an_empty_volume() {
 }
 
 #[test]
+fn a_restore_explains_an_empty_volume_only_if_a_backup_ran_at_its_first_write() {
+    let mut history = history_with(SHOP, "backup restore --replace", Outcome::Done, 5);
+    history.writes[20].previous = None;
+    let text = "backup create".to_owned();
+    let backup = Action { effects: Effects::of(&text), text, ..history.actions[0].clone() };
+    history.actions.push(backup);
+    assert_eq!(verdict(&history), None);
+    history.actions[1].began = Duration::ZERO;
+    assert_eq!(verdict(&history), Some(Explanation::Earlier(0)));
+    history.actions[0].text = ROLLBACK.to_owned();
+    assert_eq!(verdict(&history), None);
+}
+
+#[test]
 fn a_command_explains_no_loss_outside_its_scope() {
     for (project, line, outcome) in [
         (SHOP, ROLLBACK, Outcome::Refused),
