@@ -55,10 +55,7 @@ impl Target {
         let mut strays: Vec<VolumeSpec> = Vec::new();
         for rival in rivals(all).filter_map(|rival| rival.body(view, project)) {
             let mut lost = rival.definitions;
-            // A route that depends on a rule goes with the release that has that rule, whoever wrote it.
-            lost.routes.retain(|_, Route { spec, is_from_file, .. }| {
-                *is_from_file || needs_rule(&spec.key) && !inherits(&spec.key)
-            });
+            lost.routes.retain(|_, route| belongs_to_release(route));
             body.replaced.extend(lost.fingerprints());
             body.removed.extend(lost.specs().map(|spec| living_id(view, spec.id)));
             for (name, volume) in lost.volumes {
@@ -154,15 +151,22 @@ pub fn is_dangling(view: &MapView, route: &RouteSpec) -> bool {
     is_deleted(view, route.service)
 }
 
-/// Whether a release of this project has defined the service, under this id or under one of its successors.
-pub fn was_released(view: &MapView, project: &Name, service: ServiceId) -> bool {
-    let service = living_id(view, service);
+/// Whether the file of one of a project's releases has had this route, to this service or one of its successors.
+pub fn was_deployed(view: &MapView, project: &Name, route: &RouteSpec) -> bool {
+    let service = living_id(view, route.service);
+    let is_same = |own: &Route| {
+        own.spec.key == route.key
+            && belongs_to_release(own)
+            && living_id(view, own.spec.service) == service
+    };
     let all = whole(view, project);
     let mut bodies = all.iter().filter_map(|release| release.body(view, project));
-    bodies.any(|body| {
-        let defined = body.definitions.specs().map(|spec| spec.id);
-        defined.chain(body.removed.iter().copied()).any(|id| living_id(view, id) == service)
-    })
+    bodies.any(|body| body.definitions.routes.values().any(is_same))
+}
+
+/// A route that depends on a rule goes with the release that has that rule, whoever wrote it.
+fn belongs_to_release(Route { spec, is_from_file, .. }: &Route) -> bool {
+    *is_from_file || needs_rule(&spec.key) && !inherits(&spec.key)
 }
 
 /// The id under which a deleted service returns. All nodes derive the same.

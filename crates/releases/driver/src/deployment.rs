@@ -16,7 +16,6 @@ use flocker_manifest::Deployment;
 use flocker_plan::deploy::{self, Existing};
 use flocker_records::route_changes::{Authority, RouteChange};
 use flocker_records::saved_secrets;
-use flocker_releases_core::target::is_dangling;
 use flocker_routes::route_rules;
 
 pub mod bundles;
@@ -185,7 +184,6 @@ fn shrunk(member: &Name, volume: Option<&Name>) -> String {
     }
 }
 
-/// The records that a deployment is planned against. A route to a deleted service is no obstacle to it.
 pub fn existing(cx: &Context) -> Existing {
     let view = cx.map_view();
     Existing {
@@ -195,11 +193,7 @@ pub fn existing(cx: &Context) -> Existing {
             .map(|v| (v.spec.name.clone(), v.spec.clone()))
             .collect(),
         services: view.services().map(|s| (s.spec.name.clone(), s.spec.clone())).collect(),
-        routes: view
-            .routes()
-            .filter(|r| !is_dangling(&view, r))
-            .map(|r| (r.spec.key.clone(), r.spec.clone()))
-            .collect(),
+        routes: view.routes().map(|r| (r.spec.key.clone(), r.spec.clone())).collect(),
     }
 }
 

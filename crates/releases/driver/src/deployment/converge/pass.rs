@@ -19,7 +19,7 @@ use flocker_records::lifecycle::revision;
 use flocker_records::{groups, updates};
 use flocker_releases_core::definitions::{Secret, Service, essence};
 use flocker_releases_core::passes::{Left, Work};
-use flocker_releases_core::target::{Target, is_dangling, was_released};
+use flocker_releases_core::target::{Target, is_dangling, was_deployed};
 
 use super::super::writer::{Mode, Record, Writer};
 use super::super::{projects, secret_updates};
@@ -257,8 +257,9 @@ impl Pass<'_> {
         for old in view.routes().map(|listed| &listed.spec) {
             let is_dropped =
                 self.work.left.is_none() && body.replaces(old) && wanted.has(old.service);
-            let is_left_over =
-                is_dangling(&view, old) && was_released(&view, &wanted.project.name, old.service);
+            let is_left_over = is_dangling(&view, old)
+                && (body.removed.contains(&old.service)
+                    || was_deployed(&view, &wanted.project.name, old));
             if (is_dropped || is_left_over)
                 && wanted.active_routes().all(|new| new.spec.key != old.key)
             {
