@@ -243,19 +243,13 @@ fn request_for(
             commands.any(|other| other.effects.reaches(Effect::SetBack, service))
         })
     };
-    // A backup that runs while a new volume's service starts may have that volume from before its first write.
-    let may_restore_empty = |action: &Action| {
-        let is_early_backup = |backup: &Action| {
-            backup.text.contains("backup create")
-                && backup.concerns(service.project)
-                && backup.outcome != Outcome::Refused
-                && backup.overlaps(first.started, first.at)
-        };
-        action.text.contains("backup restore") && history.actions.iter().any(is_early_backup)
-    };
     let is_earlier = |action: &Action| match next.previous {
         Some(found) => history.writes[found].at <= action.ended,
-        None => is_first_snapshot_late || was_emptied(action) || may_restore_empty(action),
+        None => {
+            is_first_snapshot_late
+                || was_emptied(action)
+                || may_restore_empty(history, action, first)
+        }
     };
     // A deleted volume is replaced by another, even if a container that was starting has still written to it.
     let deletion = history
@@ -277,6 +271,27 @@ fn request_for(
     });
     let exact = deletion.or(exact).map(|(number, _)| Explanation::Exact(number));
     exact.or(earlier.map(|(number, _)| Explanation::Earlier(number)))
+}
+
+/// Whether this command restores a backup that ran while a volume's service first started, and so may lack its
+/// `first` write. A later backup takes that one's place, unless it may have found the volume restored.
+fn may_restore_empty(history: &History, command: &Action, first: &Write) -> bool {
+    let named = |words: &'static str| {
+        history.actions.iter().filter(move |action| {
+            action.text.contains(words)
+                && action.concerns(first.service.project)
+                && action.outcome != Outcome::Refused
+        })
+    };
+    let is_later = |backup: &Action| {
+        backup.outcome == Outcome::Done
+            && backup.began > first.at
+            && backup.ended < command.began
+            && !named("backup restore").any(|restore| restore.overlaps(backup.began, backup.ended))
+    };
+    command.text.contains("backup restore")
+        && named("backup create").any(|backup| backup.overlaps(first.started, first.at))
+        && !named("backup create").any(is_later)
 }
 
 /// What a failover or a command has replaced is in a snapshot or a branch.

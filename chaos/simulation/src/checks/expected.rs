@@ -102,15 +102,6 @@ pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
     let (service, Some(deployed)) = (container.service, history.deployments.get(&release)) else {
         return false;
     };
-    // A `down` records what runs when it begins. An update can still start a container before that is removed.
-    let is_during_down = |at: Duration| {
-        let mut commands = history.causes(Effect::Undefine, service.project, at, at);
-        commands.any(|command| command.effects.subject.is_none() && command.overlaps(at, at))
-    };
-    let ran_before = history
-        .starts
-        .iter()
-        .rfind(|(at, own, _)| *own == service && at <= deployed && !is_during_down(*at));
     let reached =
         history.starts.iter().find(|(_, own, other)| *own == service && *other == release);
     let reached = reached.map_or(Duration::MAX, |(at, ..)| *at);
@@ -124,7 +115,21 @@ pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
     };
     has_gone_back(&history, service.project)
         && history.actions.iter().any(takes_point)
-        && ran_before.is_some_and(|(.., earlier)| *earlier <= container.release)
+        && release_at(&history, service, *deployed)
+            .is_some_and(|earlier| earlier <= container.release)
+}
+
+/// The release that a service had last run at this time. A `down` records what runs when it begins, so a container
+/// that an update starts before the `down` has removed its service does not count.
+fn release_at(history: &History, service: Service, time: Duration) -> Option<u32> {
+    let is_during_down = |at: Duration| {
+        let mut commands = history.causes(Effect::Undefine, service.project, at, at);
+        commands
+            .any(|command| command.effects.subject.is_none() && command.outcome == Outcome::Done)
+    };
+    let mut starts = history.starts.iter();
+    let last = starts.rfind(|(at, own, _)| *own == service && *at <= time && !is_during_down(*at));
+    last.map(|(.., release)| *release)
 }
 
 /// Whether this volume has no master, because an operator has removed the node of its last write, or its voters.
@@ -284,4 +289,35 @@ pub(crate) fn all_serve(project: &'static str, problems: &[Problem]) -> Result<b
     let has_failed =
         servers(project).any(|service| is_named(service, &[ProblemKind::UpdateFailed]));
     Ok(down.is_empty() && (!has_failed || may_be_broken(project)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effects::Effects;
+    use crate::projects::SHOP;
+
+    #[test]
+    fn only_a_start_during_a_successful_down_does_not_count_as_run() {
+        let (app, at) = (Service { project: SHOP, name: "app" }, Duration::from_secs);
+        for (line, outcome, began, expected) in [
+            ("down", Outcome::Done, 10, 1),
+            ("down", Outcome::Done, 13, 2),
+            ("down", Outcome::Unknown, 10, 2),
+            ("service rm db", Outcome::Done, 10, 2),
+        ] {
+            let mut history = History::default();
+            history.starts.extend([(at(1), app, 1), (at(12), app, 2)]);
+            history.actions.push(Action {
+                name: "command",
+                project: SHOP,
+                text: line.to_owned(),
+                effects: Effects::of(line),
+                began: at(began),
+                ended: at(15),
+                outcome,
+            });
+            assert_eq!(release_at(&history, app, at(20)), Some(expected), "{line} {outcome:?}");
+        }
+    }
 }

@@ -72,6 +72,11 @@ fn a_restore_explains_an_empty_volume_only_if_a_backup_ran_at_its_first_write() 
     assert_eq!(verdict(&history), None);
     history.actions[1].began = Duration::ZERO;
     assert_eq!(verdict(&history), Some(Explanation::Earlier(0)));
+
+    let (began, ended) = (Duration::from_secs(3), Duration::from_secs(4));
+    history.actions.push(Action { began, ended, ..history.actions[1].clone() });
+    assert_eq!(verdict(&history), None, "a later backup has the first write");
+    history.actions.pop();
     history.actions[0].text = ROLLBACK.to_owned();
     assert_eq!(verdict(&history), None);
 }
