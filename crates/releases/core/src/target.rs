@@ -4,7 +4,7 @@ use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
 use flocker_manifest::route::rules::{inherits, needs_rule};
-use flocker_model::{RouteSpec, ServiceSpec, VolumeSpec};
+use flocker_model::{ServiceSpec, VolumeSpec};
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::updates;
 
@@ -55,7 +55,10 @@ impl Target {
         let mut strays: Vec<VolumeSpec> = Vec::new();
         for rival in rivals(all).filter_map(|rival| rival.body(view, project)) {
             let mut lost = rival.definitions;
-            lost.routes.retain(|_, route| belongs_to_release(route));
+            // A route that depends on a rule goes with the release that has that rule, whoever wrote it.
+            lost.routes.retain(|_, Route { spec, is_from_file, .. }| {
+                *is_from_file || needs_rule(&spec.key) && !inherits(&spec.key)
+            });
             body.replaced.extend(lost.fingerprints());
             body.removed.extend(lost.specs().map(|spec| living_id(view, spec.id)));
             for (name, volume) in lost.volumes {
@@ -144,29 +147,6 @@ fn is_removed_by_release(
 
 fn is_deleted(view: &MapView, id: ServiceId) -> bool {
     view.deleted(&ServiceSpec::key_of(&id)).is_some()
-}
-
-/// Whether a route leads to a deleted service. One side of a partition can write it while the other deletes that.
-pub fn is_dangling(view: &MapView, route: &RouteSpec) -> bool {
-    is_deleted(view, route.service)
-}
-
-/// Whether the file of one of a project's releases has had this route, to this service or one of its successors.
-pub fn was_deployed(view: &MapView, project: &Name, route: &RouteSpec) -> bool {
-    let service = living_id(view, route.service);
-    let is_same = |own: &Route| {
-        own.spec.key == route.key
-            && belongs_to_release(own)
-            && living_id(view, own.spec.service) == service
-    };
-    let all = whole(view, project);
-    let mut bodies = all.iter().filter_map(|release| release.body(view, project));
-    bodies.any(|body| body.definitions.routes.values().any(is_same))
-}
-
-/// A route that depends on a rule goes with the release that has that rule, whoever wrote it.
-fn belongs_to_release(Route { spec, is_from_file, .. }: &Route) -> bool {
-    *is_from_file || needs_rule(&spec.key) && !inherits(&spec.key)
 }
 
 /// The id under which a deleted service returns. All nodes derive the same.

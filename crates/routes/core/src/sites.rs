@@ -34,8 +34,6 @@ pub struct Entry<'a> {
     pub rule: Option<Rule>,
     /// It has no rule of its own, and gets the restrictions of its service's other routes.
     inherits: bool,
-    /// False if the service was removed while a partition hid this route, or if its record has yet to arrive.
-    has_service: bool,
 }
 
 impl Entry<'_> {
@@ -48,12 +46,6 @@ impl Entry<'_> {
     }
 
     fn refusal(&self) -> String {
-        if !self.has_service {
-            return format!(
-                "{0} leads to a service that does not exist (to remove it: flocker route rm {0})",
-                self.address
-            );
-        }
         let owner = self.project.map(|name| format!("project {name}"));
         let owner = owner.as_deref().unwrap_or("a service without a project");
         format!("{} belongs to {owner}, which does not share it", self.address)
@@ -121,8 +113,7 @@ impl<'a> Sites<'a> {
                 None => ((!needs_rule(&spec.key)).then(Rule::default), false),
             };
             let project = service.and_then(|service| service.project);
-            let entry =
-                Entry { address, spec, project, rule, inherits, has_service: service.is_some() };
+            let entry = Entry { address, spec, project, rule, inherits };
             sites.hosts.entry(address.host).or_default().push(entry);
         }
         sites
