@@ -342,7 +342,8 @@ fn find(view: &MapView, text: &str) -> Result<RecordKey, ApiError> {
                 RouteKey::HttpHost(host) => host == name,
                 other => other.to_string() == name,
             };
-            let found = view.routes().find(|route| called(&route.spec.key));
+            let found =
+                view.routes().chain(view.dangling_routes()).find(|route| called(&route.spec.key));
             found.map(|route| RouteSpec::key_of(&route.spec.key))
         }
         _ => None,

@@ -207,7 +207,8 @@ fn made(cx: &Context, number: u64, edit: &Pending) -> Result<(), MapError> {
     {
         // The routes went with the service when its removal was asked for.
         let view = cx.map_view();
-        let routes = view.routes().filter(|route| route.spec.service == service);
+        let routes = view.routes().chain(view.dangling_routes());
+        let routes = routes.filter(|route| route.spec.service == service);
         let edits: Vec<Edit> = routes.map(|r| Edit::DeleteRoute(r.spec.key.clone())).collect();
         if !edits.is_empty() {
             cx.map.edit(edits)?;

@@ -64,6 +64,8 @@ pub struct MapView {
     /// Which services run with which volume.
     mounts: RedBlackTreeSetSync<(VolumeId, ServiceId)>,
     routes: Table<RouteSpec>,
+    /// The routes whose services are deleted. They are not in `routes`.
+    dangling_routes: Table<RouteSpec>,
     secrets: Table<SecretSpec>,
     projects: Table<ProjectSpec>,
     progress: Table<ServiceProgress>,
@@ -107,6 +109,12 @@ impl MapView {
     listing!(progress, progress_records, progress, ServiceProgress, ServiceId);
     listing!(token, tokens, tokens, TokenSpec, TokenId);
     listing!(node, nodes, nodes, NodeSpec, StoreId);
+
+    /// The routes whose services are deleted. They count as deleted too, so no other method returns them. One side
+    /// of a partition can write such a route while the other side deletes its service.
+    pub fn dangling_routes(&self) -> impl Iterator<Item = &Arc<Listed<RouteSpec>>> {
+        self.dangling_routes.iter()
+    }
 
     /// The volume that goes by this name.
     #[must_use]
@@ -290,7 +298,7 @@ impl MapView {
         let readable = match (key.kind(), record) {
             (Kind::VOLUME, Record::Intent(it)) => show_in(&mut self.volumes, key, it),
             (Kind::SERVICE, Record::Intent(it)) => self.show_service(key, it),
-            (Kind::ROUTE, Record::Intent(it)) => show_in(&mut self.routes, key, it),
+            (Kind::ROUTE, Record::Intent(it)) => self.show_route(key, it),
             (Kind::PROJECT, Record::Intent(it)) => show_in(&mut self.projects, key, it),
             (Kind::PROGRESS, Record::Intent(it)) => show_in(&mut self.progress, key, it),
             (Kind::ANNOTATION, Record::Intent(it)) => self.show_annotation(key, it),
@@ -339,7 +347,31 @@ impl MapView {
         if let Some(after) = mount(&self.services) {
             self.mounts.insert_mut(after);
         }
+        if let Some(service) = ServiceSpec::id_of(key) {
+            let is_own = |route: &RouteSpec| route.service == service;
+            match intent.state {
+                IntentState::Deleted(_) => {
+                    transfer(&mut self.routes, &mut self.dangling_routes, is_own);
+                }
+                IntentState::Live(_) => {
+                    transfer(&mut self.dangling_routes, &mut self.routes, is_own);
+                }
+            }
+        }
         shown
+    }
+
+    fn show_route(&mut self, key: &RecordKey, intent: &Intent) -> Result<(), Unreadable> {
+        let id = RouteSpec::id_of(key).ok_or(Unreadable::Key)?;
+        self.dangling_routes.remove(&id);
+        show_in(&mut self.routes, key, intent)?;
+        if let Some(route) = self.routes.get(&id).cloned()
+            && self.deleted.contains_key(&ServiceSpec::key_of(&route.service))
+        {
+            self.routes.remove(&id);
+            self.dangling_routes.insert(route.spec.clone(), route.named_at);
+        }
+        Ok(())
     }
 
     fn show_disputes(&mut self, key: &RecordKey, intent: &Intent) {
@@ -395,6 +427,19 @@ impl MapView {
             Kind::SERVICE => Some(ServiceSpec::key_of(&self.services.named(name)?.id)),
             _ => None,
         }
+    }
+}
+
+/// Moves the selected routes to another table.
+fn transfer(
+    from: &mut Table<RouteSpec>,
+    to: &mut Table<RouteSpec>,
+    is_selected: impl Fn(&RouteSpec) -> bool,
+) {
+    let selected = Vec::from_iter(from.iter().filter(|route| is_selected(&route.spec)).cloned());
+    for route in selected {
+        from.remove(&route.key);
+        to.insert(route.spec.clone(), route.named_at);
     }
 }
 

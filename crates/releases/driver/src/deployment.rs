@@ -144,7 +144,7 @@ async fn forget_traces(cx: &Context, service: ServiceId) -> Result<(), ApiError>
     // Whoever deploys it again here must not find it unchanged.
     cx.until_map(|map| map.service(&service).is_none()).await;
     let view = cx.map_view();
-    let routes = view.routes().filter(|route| route.service == service);
+    let routes = view.dangling_routes().filter(|route| route.service == service);
     let mut edits: Vec<_> = routes.map(|route| Edit::DeleteRoute(route.key.clone())).collect();
     edits.extend(view.progress(&service).map(|_| Edit::DeleteProgress(service)));
     let saved: Vec<_> = saved_secrets::of(&view, service).map(|saved| saved.removal()).collect();

@@ -196,6 +196,32 @@ fn what_was_deleted_stays_deleted_whatever_comes_late() {
 }
 
 #[test]
+fn a_route_to_a_deleted_service_is_absent_whichever_record_arrives_first() {
+    let ((a, _), (b, _)) = (map(1), map(2));
+    a.edit([Edit::PutService(service(1, "web")), Edit::PutRoute(route("other", 2))])
+        .expect("edits");
+    carry(&a, &b);
+    a.edit([Edit::DeleteService(service(1, "web").id)]).expect("deletes");
+    b.edit([Edit::PutRoute(route("h", 1))]).expect("edits");
+    carry(&a, &b);
+    carry(&b, &a);
+    let listed = |map: &Map| {
+        let view = map.view();
+        let routes = Vec::from_iter(view.routes().map(|own| own.spec.clone()));
+        (routes, Vec::from_iter(view.dangling_routes().map(|own| own.spec.clone())))
+    };
+    for map in [&a, &b] {
+        assert_eq!(listed(map), (vec![route("other", 2)], vec![route("h", 1)]));
+        assert!(map.view().route(&route("h", 1).key).is_none());
+    }
+
+    a.edit([Edit::PutRoute(route("h", 2))]).expect("edits");
+    assert_eq!(listed(&a), (vec![route("h", 2), route("other", 2)], vec![]));
+    b.edit([Edit::DeleteRoute(route("h", 1).key)]).expect("deletes");
+    assert_eq!(listed(&b), (vec![route("other", 2)], vec![]));
+}
+
+#[test]
 fn a_route_comes_back_when_it_is_put_again() {
     let ((a, _), (b, _)) = (map(1), map(2));
     a.edit([Edit::PutRoute(route("h", 1))]).expect("edits");

@@ -19,7 +19,7 @@ use flocker_records::lifecycle::revision;
 use flocker_records::{groups, updates};
 use flocker_releases_core::definitions::{Secret, Service, essence};
 use flocker_releases_core::passes::{Left, Work};
-use flocker_releases_core::target::{Target, is_dangling, was_deployed};
+use flocker_releases_core::target::Target;
 
 use super::super::writer::{Mode, Record, Writer};
 use super::super::{projects, secret_updates};
@@ -253,23 +253,20 @@ impl Pass<'_> {
         let view = self.cx.map_view();
         let body = &self.target.body;
         let wanted = &body.definitions;
+        let dropped = view.routes().filter(|old| {
+            self.work.left.is_none() && body.replaces(&old.spec) && wanted.has(old.service)
+        });
+        let left_over = view.dangling_routes().filter(|old| body.removed.contains(&old.service));
         let mut edits = Vec::new();
-        for old in view.routes().map(|listed| &listed.spec) {
-            let is_dropped =
-                self.work.left.is_none() && body.replaces(old) && wanted.has(old.service);
-            let is_left_over = is_dangling(&view, old)
-                && (body.removed.contains(&old.service)
-                    || was_deployed(&view, &wanted.project.name, old));
-            if (is_dropped || is_left_over)
-                && wanted.active_routes().all(|new| new.spec.key != old.key)
-            {
+        for old in dropped.chain(left_over) {
+            if wanted.active_routes().all(|new| new.spec.key != old.key) {
                 edits.push(Edit::DeleteRoute(old.key.clone()));
             }
         }
         for new in wanted.active_routes().filter(|route| self.work.has_service(&route.service)) {
-            let is_due = view.route(&new.spec.key).is_none_or(|old| {
-                old.spec != new.spec && (body.replaces(&old.spec) || is_dangling(&view, old))
-            });
+            let is_due = view
+                .route(&new.spec.key)
+                .is_none_or(|old| old.spec != new.spec && body.replaces(&old.spec));
             if is_due && view.service(&new.spec.service).is_some() {
                 edits.push(Edit::PutRoute(new.spec.clone()));
             }
