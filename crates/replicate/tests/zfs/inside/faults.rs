@@ -144,11 +144,14 @@ fn on_openzfs_a_note_of_another_stream_gives_nothing_away() {
     let token = replica.backend.resume_token(&secret).expect("token");
     fs::write(live.join("a"), "public").expect("write");
     master.take(2).expect("snapshot");
-    let (public, whole) = master.stream(Some([1; 16]));
+    let (public, _) = master.stream(Some([1; 16]));
     for token in [&token[..], b"\x011-0-0-0", b"\x01--help", b"\xff", b""] {
-        let mut sent = Vec::new();
+        // The token also says whether blocks stay compressed, so each has its own complete stream.
+        let (mut whole, mut sent) = (Vec::new(), Vec::new());
+        master.backend.send_rest(&public, 0, token, &mut whole).expect("send");
         master.backend.send_rest(&public, 9, token, &mut sent).expect("it is sent anew");
-        assert!(sent.len() <= whole.len() + 4096, "{} bytes for {token:?}", sent.len());
+        assert!(sent == whole, "{} bytes instead of {} for {token:?}", sent.len(), whole.len());
+        assert!(sent.len() < 256 << 10, "{} bytes are more than one block", sent.len());
     }
 }
 
