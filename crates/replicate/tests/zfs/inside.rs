@@ -187,9 +187,10 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
     all
 }
 
+/// It takes longest, so its name sorts first and the other tests run beside it.
 #[test]
 #[ignore = "run by user_space_zfs, as a process"]
-fn the_zfs_backend_conforms() {
+fn a_backend_on_zfs_conforms() {
     let pool = Pool::new(512);
     let number = AtomicU32::new(0);
     // `zfs receive` reads a stream as it comes, and the user-space ZFS hangs on some that are spoilt. What carries
