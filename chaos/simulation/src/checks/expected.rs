@@ -120,12 +120,12 @@ pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
 }
 
 /// The release that a service had last run at this time. A `down` records what runs when it begins, so a container
-/// that an update starts before the `down` has removed its service does not count.
+/// that an update starts before the `down` has removed its service does not count. A `down` that timed out or was
+/// interrupted may have made that record too.
 fn release_at(history: &History, service: Service, time: Duration) -> Option<u32> {
     let is_during_down = |at: Duration| {
         let mut commands = history.causes(Effect::Undefine, service.project, at, at);
-        commands
-            .any(|command| command.effects.subject.is_none() && command.outcome == Outcome::Done)
+        commands.any(|command| command.effects.subject.is_none() && command.overlaps(at, at))
     };
     let mut starts = history.starts.iter();
     let last = starts.rfind(|(at, own, _)| *own == service && *at <= time && !is_during_down(*at));
@@ -298,12 +298,14 @@ mod tests {
     use crate::projects::SHOP;
 
     #[test]
-    fn only_a_start_during_a_successful_down_does_not_count_as_run() {
+    fn only_a_start_during_a_down_that_may_be_recorded_does_not_count_as_run() {
         let (app, at) = (Service { project: SHOP, name: "app" }, Duration::from_secs);
         for (line, outcome, began, expected) in [
             ("down", Outcome::Done, 10, 1),
             ("down", Outcome::Done, 13, 2),
-            ("down", Outcome::Unknown, 10, 2),
+            ("down", Outcome::Unknown, 10, 1),
+            ("down", Outcome::Unknown, 5, 2),
+            ("down", Outcome::Refused, 10, 2),
             ("service rm db", Outcome::Done, 10, 2),
         ] {
             let mut history = History::default();
@@ -314,7 +316,7 @@ mod tests {
                 text: line.to_owned(),
                 effects: Effects::of(line),
                 began: at(began),
-                ended: at(15),
+                ended: at(began + 5),
                 outcome,
             });
             assert_eq!(release_at(&history, app, at(20)), Some(expected), "{line} {outcome:?}");
