@@ -1,5 +1,7 @@
 //! Another program fills the disk of a node's state directory.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 
 use super::*;
@@ -18,6 +20,11 @@ fn shell(directory: &Path, script: &str) -> Result<()> {
     Ok(())
 }
 
+/// Whether a pool's file owns all its blocks. The pool's size is rounded down to a mebibyte.
+fn is_allocated(file: &Path) -> bool {
+    file.metadata().is_ok_and(|file| file.blocks() * 512 + (1 << 20) > file.len())
+}
+
 impl Server {
     async fn start(storage: &str) -> Result<Self> {
         let disk = tempfile::tempdir()?;
@@ -27,6 +34,12 @@ impl Server {
         let mesh = Mesh::start_in(disk.path(), &NODES[..1], &options, &binary::flocker()?).await?;
         mesh.deploy_at(0, SNAPSHOT_EVERY).await?;
         let status = mesh.until(0, PATIENCE, "the service runs", |s| settled(s, 1)).await?;
+        if storage == "btrfs" {
+            // If the disk fills while the pool grows, the pool gives that step's blocks back, and the disk has room again.
+            let file = mesh.nodes()[0].state_dir().join("pool.btrfs");
+            mesh.until(0, PATIENCE, "the pool has its largest size", |_| is_allocated(&file))
+                .await?;
+        }
         let pool = if storage == "dir" { "volumes" } else { "pool/flocker" };
         let live = format!("{pool}/volumes/{}/live", status.volumes[0].id);
         let live = mesh.nodes()[0].state_dir().join(live);
