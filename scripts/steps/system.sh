@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The rest of CI: the linters, and the tests that need root. They use the same unoptimised build as the group `quick`.
 
-groups['system']='packages lint scripts privileged old_storage docker_essentials seeds clippy public_api'
+groups['system']='packages lint scripts privileged old_storage docker_essentials seeds clippy'
 
 step_packages() { need_system; }
 
@@ -10,8 +10,6 @@ step_clippy() {
   command -v c++ >/dev/null || need_packages g++
   cargo clippy --locked --workspace --all-targets --all-features --target-dir "$check_dir" -- -D warnings
 }
-
-step_public_api() { CARGO_TARGET_DIR="$check_dir" scripts/public-api; }
 
 step_lint() {
   local files file
