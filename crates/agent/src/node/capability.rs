@@ -74,10 +74,12 @@ pub enum Capability {
     Vxlan = 32,
     /// They open no listener for `flocker api enable`, refuse limited tokens, and keep no audit log.
     Access = 33,
+    /// They copy no earlier snapshots, save no server's memory, and leave a container's own files behind.
+    Keeping = 34,
 }
 
 impl Capability {
-    const LAST: Self = Self::Access;
+    const LAST: Self = Self::Keeping;
 
     /// What needs it, after "cannot".
     pub(crate) const fn purpose(self) -> &'static str {
@@ -112,6 +114,7 @@ impl Capability {
             }
             Self::Vxlan => "use VXLAN",
             Self::Access => "use limited tokens",
+            Self::Keeping => "keep a volume's history and a container's own files",
             Self::Backups => "use backups",
             Self::Network => "change the containers' network",
             Self::Storage => "choose a volume's storage",
