@@ -34,6 +34,7 @@ pub mod link;
 pub mod machine;
 pub mod map_repair;
 pub mod messages;
+pub mod moment;
 pub mod pairs;
 pub mod releases;
 pub mod reply;

@@ -2,10 +2,11 @@
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
 use flocker_base::{Clock as _, Name, SystemClock, WallTime};
+use flocker_protocol::moment::Moment;
 
 use crate::help;
 use crate::names::{Spelled, normalize};
@@ -223,34 +224,20 @@ pub(crate) struct LogLines {
     pub(crate) timestamps: bool,
 }
 
+/// The age of a duration, a date, a time or Unix seconds.
 pub(crate) fn since(text: &str) -> Result<Duration, &'static str> {
-    let age = || Some(SystemClock.wall().saturating_since(WallTime::default() + unix_time(text)?));
+    let now = SystemClock.wall();
+    let age = || Some(now.saturating_since(start_of(text, now)?));
     humantime::parse_duration(text)
         .ok()
         .or_else(age)
         .ok_or("expected a duration such as 10m, or an RFC 3339 time")
 }
 
-/// A date, a time or Unix seconds. Without an offset it is in UTC.
-fn unix_time(text: &str) -> Option<Duration> {
-    let parse = |text: &str| {
-        let mut forms = ["", ":00", "T00:00:00"].into_iter();
-        let time =
-            forms.find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok());
-        time?.duration_since(UNIX_EPOCH).ok()
-    };
-    match text.rfind(['+', '-']) {
-        None => text.parse::<u32>().ok().map(|seconds| Duration::from_secs(seconds.into())),
-        Some(at @ 11..) => {
-            let (local, offset) =
-                (parse(&text[..at])?, parse(&format!("1970-01-01T{}", &text[at + 1..]))?);
-            if text[at..].starts_with('+') {
-                local.checked_sub(offset)
-            } else {
-                Some(local + offset)
-            }
-        }
-        Some(_) => parse(text),
+fn start_of(text: &str, now: WallTime) -> Option<WallTime> {
+    match text.parse::<u32>() {
+        Ok(seconds) => Some(WallTime::from_millis(u64::from(seconds) * 1000)),
+        Err(_) => Moment::parse(text, now).map(|moment| moment.start),
     }
 }
 
@@ -344,7 +331,8 @@ mod tests {
             "1970-01-02T05:30+05:30",
             "1970-01-01T23:00:00-01:00",
         ] {
-            assert_eq!(unix_time(text), Some(Duration::from_secs(86_400)), "{text}");
+            let start = start_of(text, WallTime::default());
+            assert_eq!(start, Some(WallTime::from_millis(86_400_000)), "{text}");
         }
         for text in ["", "-1", "yesterday", "1970-02-30", "1970-01-02T00:00+é"] {
             assert!(since(text).is_err(), "{text}");
