@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_agent::catalog::selector::scale_of;
 use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::Capability;
 use flocker_agent::context::rpc_client::call_peer;
@@ -131,11 +132,7 @@ async fn enable_current_format(cx: &Context, view: &MapView) {
 }
 
 fn scales(view: &MapView) -> BTreeMap<VolumeId, Scale> {
-    let scale = |spec: &VolumeSpec| {
-        let keep = spec.policy.keep;
-        Scale { all: keep.all, hourly: keep.hourly, daily: keep.daily }
-    };
-    let all = view.volumes().map(|volume| (volume.spec.id, scale(&volume.spec)));
+    let all = view.volumes().map(|volume| (volume.spec.id, scale_of(&volume.spec)));
     all.filter(|(_, scale)| *scale != Scale::default()).collect()
 }
 

@@ -339,6 +339,9 @@ pub struct DiffReport {
     pub removed: Totals,
     /// Totals for modified entries, using their sizes in the second snapshot.
     pub changed: Totals,
+    /// Warnings, one sentence each.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl Schema for DiffReport {
@@ -379,6 +382,9 @@ pub struct Listing {
     pub folder: bool,
     /// The entries, ordered by name. Empty if there are no more.
     pub entries: Vec<FileEntry>,
+    /// Warnings, one sentence each.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl Schema for Listing {

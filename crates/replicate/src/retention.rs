@@ -8,25 +8,29 @@ use flocker_base::{StoreId, WallTime};
 
 use crate::model::{Guid, SnapshotInfo};
 
-const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) mod timeline;
+
+use timeline::{Grid, Timeline, are_adjacent, before};
+
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Of the span in which all are kept, so many of the newest are; of those before them the first of
-/// each minute. A volume that is snapshotted ten times a second would else have 36,000 in an hour.
+/// Of the span in which all are kept, so many of the newest are; of those before them the state at
+/// each full minute. A volume that is snapshotted ten times a second would else have 36,000 in an hour.
 const MAX_ALL: usize = 1000;
 
-/// The older, the fewer. Each span is counted from now.
+/// How much of a volume's past is kept. Each span is counted back from now, and applies to the time at which a
+/// snapshot was current, not to the time at which it was taken.
 ///
-/// The first snapshot of an hour and of a day (in UTC) stands for it. So all nodes keep the same
-/// ones, whenever they prune, and have common snapshots however long one of them was away.
+/// Hours and days are those of UTC. So all nodes keep the same snapshots, whenever they prune, and have common ones
+/// however long one of them was away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scale {
-    /// All of this span are kept.
+    /// Every state of this span is kept.
     pub all: Duration,
-    /// One an hour is kept of this span.
+    /// The state at each full hour of this span is kept.
     pub hourly: Duration,
-    /// One a day is kept of this span.
+    /// The state at each midnight of this span is kept.
     pub daily: Duration,
 }
 
@@ -101,23 +105,51 @@ impl Retention {
     }
 }
 
+/// What a line has of the state at some moment. The numbers are indices into the line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateAt {
+    /// This snapshot was current then.
+    Exact(usize),
+    /// The exact state is gone. This earlier one is as near to it as the scale promises.
+    Approximate(usize),
+    /// Nothing near enough is kept. The last snapshot before the moment, if any, is of another time.
+    Gone(Option<usize>),
+}
+
 impl Scale {
     /// Whether there is a place for each of these.
     fn places(&self, line: &[SnapshotInfo], now: WallTime) -> Vec<bool> {
-        let (mut minutes, mut hours, mut days) = (HashSet::new(), HashSet::new(), HashSet::new());
-        let number = |at: WallTime, span: Duration| u128::from(at.as_millis()) / span.as_millis();
-        let place = |(at, info): (usize, &SnapshotInfo)| {
-            let taken = info.taken_at;
-            let age = now.saturating_since(taken);
-            let first_of_minute = minutes.insert(number(taken, MINUTE));
-            let first_of_hour = hours.insert(number(taken, HOUR));
-            let first_of_day = days.insert(number(taken, DAY));
-            let recent = line.len() - at <= MAX_ALL || first_of_minute;
-            (age < self.all && recent)
-                || (age < self.hourly && first_of_hour)
-                || (age < self.daily && first_of_day)
+        let timeline = Timeline::new(line);
+        let first_dense = line.len().saturating_sub(MAX_ALL);
+        let is_dense =
+            |index| index >= first_dense && timeline.outlasts(index, before(now, self.all));
+        let mut places: Vec<bool> = (0..line.len()).map(is_dense).collect();
+        let spans = [self.all, self.hourly, self.daily];
+        for (grid, span) in Grid::ALL.into_iter().zip(spans).filter(|(_, span)| !span.is_zero()) {
+            for index in timeline.at_marks(grid, before(now, span)) {
+                places[index] |= grid != Grid::Minutes || index < first_dense;
+            }
+        }
+        places
+    }
+
+    /// The snapshot of a line, oldest first, that stands for a moment.
+    #[must_use]
+    pub fn state_at(&self, line: &[SnapshotInfo], moment: WallTime, now: WallTime) -> StateAt {
+        let Some(index) = line.iter().rposition(|snapshot| snapshot.taken_at <= moment) else {
+            return StateAt::Gone(None);
         };
-        line.iter().enumerate().map(place).collect()
+        if line.get(index + 1).is_none_or(|next| are_adjacent(&line[index], next)) {
+            return StateAt::Exact(index);
+        }
+        // Had an older snapshot been current at the mark, retention would have kept its successor too.
+        let grids = [(Grid::Hours, self.all.max(self.hourly)), (Grid::Days, self.daily)];
+        let promised = grids.into_iter().find(|(_, span)| moment >= before(now, *span));
+        if promised.is_some_and(|(grid, _)| grid.is_recent(&line[index], grid.floor(moment))) {
+            StateAt::Approximate(index)
+        } else {
+            StateAt::Gone(Some(index))
+        }
     }
 }
 
@@ -178,6 +210,65 @@ mod tests {
         assert_eq!(younger(HOUR), 60);
         assert!((60 + 22..=60 + 24).contains(&younger(DAY)), "{}", younger(DAY));
         assert!((110..=115).contains(&kept.len()), "{}", kept.len());
+    }
+
+    /// Snapshots at these minutes after a midnight.
+    fn day(minutes: &[u64]) -> Vec<SnapshotInfo> {
+        (0..).zip(minutes).map(|(seq, minute)| snapshot(seq, at(*minute).as_millis())).collect()
+    }
+
+    fn at(minute: u64) -> WallTime {
+        Grid::Days.floor(WallTime::from_millis(NOW)) + Duration::from_secs(60 * minute)
+    }
+
+    fn kept_at(line: &[SnapshotInfo], minute: u64) -> Vec<SnapshotInfo> {
+        pruned(line, &by_scale(at(minute).as_millis()))
+    }
+
+    #[test]
+    fn a_state_that_lasted_from_morning_to_afternoon_is_there_in_the_evening() {
+        let line = day(&[541, 560, 961, 962, 963]);
+        let kept = kept_at(&line, 1200);
+        assert_eq!(kept, [1, 2, 4].map(|index| line[index].clone()));
+        assert_eq!(Scale::default().state_at(&kept, at(900), at(1200)), StateAt::Exact(0));
+    }
+
+    #[test]
+    fn a_snapshot_ages_from_when_it_was_replaced() {
+        let bad_write = 90 * 1440 + 600;
+        let line = day(&[0, bad_write]);
+        assert_eq!(kept_at(&line, bad_write + 30 * 1440), line);
+        assert_eq!(kept_at(&line, bad_write + 31 * 1440), line[1..]);
+    }
+
+    #[test]
+    fn spans_of_zero_keep_only_the_newest() {
+        let line = day(&[0, 1439, 1441]);
+        let none = Scale { all: Duration::ZERO, hourly: Duration::ZERO, daily: Duration::ZERO };
+        let retention = Retention { rule: Rule::Scale(none, at(1442)), pinned: BTreeMap::new() };
+        assert_eq!(pruned(&line, &retention), line[2..]);
+    }
+
+    #[test]
+    fn a_moment_is_not_answered_with_a_state_of_another_time() {
+        // The snapshots with odd numbers are gone.
+        let mut line = day(&[0, 1, 590, 610, 900, 901, 60 * 1440]);
+        line.retain(|snapshot| snapshot.head.seq.0 % 2 == 0);
+        let state = |minute, now| Scale::default().state_at(&line, at(minute), at(now));
+        assert_eq!(state(630, 1000), StateAt::Approximate(1));
+        assert_eq!(state(720, 1000), StateAt::Gone(Some(1)), "the state at 12:00 was promised");
+        assert_eq!(state(720, 5 * 1440), StateAt::Approximate(1), "only that at 00:00 is");
+        assert_eq!(state(630, 40 * 1440), StateAt::Gone(Some(1)), "nothing is promised");
+        assert_eq!(state(59 * 1440, 60 * 1440), StateAt::Gone(Some(2)));
+    }
+
+    #[test]
+    fn one_snapshot_from_a_wrong_clock_costs_no_history() {
+        for wrong in [0, u64::MAX] {
+            let mut line = day(&[50, 110, 170, 230, 290]);
+            line[2].taken_at = WallTime::from_millis(wrong);
+            assert_eq!(kept_at(&line, 600), line);
+        }
     }
 
     #[test]

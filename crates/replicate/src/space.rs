@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use flocker_base::VolumeId;
+use flocker_base::{VolumeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Guid, SnapshotInfo};
+use crate::retention::timeline::{Grid, Timeline};
 
 const MIB: u64 = 1 << 20;
 /// The reserve absorbs the writes of the seconds that it takes to free space.
@@ -14,8 +15,6 @@ const MAX_RESERVE: u64 = 4096 * MIB;
 /// Snapshots are kept while they take less than this fraction of the free space: removing them
 /// would lose history and gain nothing.
 const NEGLIGIBLE_DIVISOR: u64 = 8;
-/// The periods whose first snapshots are removed last, in milliseconds: minute, hour and day.
-const PERIODS: [u64; 3] = [60_000, 3_600_000, 86_400_000];
 
 /// The space of the pool that holds a node's volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,18 +85,19 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// The least valuable snapshots that may be removed, oldest first. The first of a minute, an
-    /// hour or a day is worth more, because other nodes keep the same one.
+    /// The least valuable snapshots that may be removed, oldest first. The state at a full minute, a full
+    /// hour or a midnight is worth more, in that order, as it is to retention.
     fn least_valuable(&self) -> Vec<Guid> {
-        let mut seen = HashSet::new();
-        let mut ranked = Vec::new();
-        for info in self.line.split_last().map_or(&[][..], |(_newest, older)| older) {
-            let taken = info.taken_at.as_millis();
-            let rank = PERIODS.iter().filter(|span| seen.insert((**span, taken / **span))).count();
-            if !self.protected.contains(&info.guid) {
-                ranked.push((rank, info.guid));
+        let timeline = Timeline::new(&self.line);
+        let mut ranks = vec![0; self.line.len()];
+        for (rank, grid) in (1..).zip(Grid::ALL) {
+            for index in timeline.at_marks(grid, WallTime::default()) {
+                ranks[index] = rank;
             }
         }
+        let older = self.line.split_last().map_or(&[][..], |(_newest, older)| older);
+        let mut ranked: Vec<_> = ranks.into_iter().zip(older.iter().map(|it| it.guid)).collect();
+        ranked.retain(|(_, guid)| !self.protected.contains(guid));
         let lowest = ranked.iter().map(|(rank, _)| *rank).min();
         ranked.into_iter().filter(|(rank, _)| Some(*rank) == lowest).map(|(_, guid)| guid).collect()
     }
@@ -124,7 +124,7 @@ pub(crate) fn thin(pool: PoolSpace, volumes: &[Candidate]) -> Vec<(VolumeId, BTr
 
 #[cfg(test)]
 mod tests {
-    use flocker_base::{Epoch, Head, WallTime};
+    use flocker_base::{Epoch, Head};
 
     use super::*;
 
@@ -178,6 +178,16 @@ mod tests {
         let with_base = Candidate { protected: [[2; 16]].into(), ..volume(1, 8, 5000) };
         let urgent: [&[u8]; 3] = [&[1, 4, 5], &[3, 6], &[0]];
         assert_eq!(rounds(pool(900), with_base), urgent);
+    }
+
+    #[test]
+    fn a_state_that_lasted_for_hours_goes_after_those_that_lasted_minutes() {
+        let mut volume = volume(1, 6, 5000);
+        for (snapshot, minute) in volume.line.iter_mut().zip([541, 560, 961, 963, 965, 967]) {
+            snapshot.taken_at = WallTime::from_millis(minute * 60_000);
+        }
+        let order: [&[u8]; 2] = [&[0, 3, 4], &[1, 2]];
+        assert_eq!(rounds(pool(900), volume), order);
     }
 
     #[test]

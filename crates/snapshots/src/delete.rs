@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flocker_agent::catalog::inventory;
-use flocker_agent::catalog::selector::{self, Catalog, Known, choose};
+use flocker_agent::catalog::selector::{self, Catalog, Known, Timing, choose};
 use flocker_agent::context::lookup::{find_volume, master};
 use flocker_agent::rpc::SnapshotCommand;
 use flocker_agent::state::snapshot_names;
@@ -38,7 +38,7 @@ pub async fn drop_branch(
     // By its name, or by the id of its newest snapshot where several nodes use the name.
     let chosen = choose(branch, volume, &catalog, cx.clock.wall());
     let tip = match chosen {
-        Ok(known) => known.info.guid,
+        Ok((known, _)) => known.info.guid,
         Err(error) if named && !has_previous => return Err(error),
         Err(_) => [0; 16],
     };
@@ -94,7 +94,7 @@ pub async fn remove_snapshot(
         |known: &Known| catalog.names.iter().filter(|(_, own)| *own == known.info.guid).count() > 1;
     let is_newest = |known: &Known| catalog.line.last() == Some(known);
     // The name goes even if its snapshot is lost, or has to stay.
-    if is_name && !known.as_ref().is_ok_and(|known| !is_shared(known) && !is_newest(known)) {
+    if is_name && !known.as_ref().is_ok_and(|(known, _)| !is_shared(known) && !is_newest(known)) {
         if !dry_run {
             naming::store(cx, vec![snapshot_names::remove(id, snapshot)])?;
         }
@@ -104,10 +104,11 @@ pub async fn remove_snapshot(
         );
         return Ok(VolumeChanged { dry_run, ..changed(volume, text) });
     }
-    let known = known?;
+    let (known, timing) = known?;
     let own_names: Vec<_> =
         given.iter().filter(|(_, own)| *own == known.info.guid).map(|(name, _)| name).collect();
     let mut warnings = may_stay(&catalog, |node| cx.name_of(node));
+    warnings.extend(timing.warning);
     let points = restore_points::snapshots(&cx.map_view(), id);
     for (point, _) in points.iter().filter(|(_, own)| *own == known.info.guid) {
         warnings.push(format!("restore point {point} cannot be used without it"));
@@ -119,7 +120,8 @@ pub async fn remove_snapshot(
     };
     if dry_run {
         let nodes = names(&known.nodes);
-        let text = format!("snapshot {name} of {volume} would be removed on {nodes}");
+        let taken = timing.zone.show(known.info.taken_at);
+        let text = format!("snapshot {name} of {volume} from {taken} would be removed on {nodes}");
         let snapshot = Some(selector::id(&known.info.guid));
         return Ok(VolumeChanged { dry_run, snapshot, warnings, ..changed(volume, text) });
     }
@@ -148,10 +150,10 @@ fn on_the_line(
     volume: &Name,
     catalog: &Catalog,
     now: WallTime,
-) -> Result<Known, ApiError> {
-    let known = choose(text, volume, catalog, now)?;
+) -> Result<(Known, Timing), ApiError> {
+    let (known, timing) = choose(text, volume, catalog, now)?;
     match &known.branch {
-        None => Ok(known),
+        None => Ok((known, timing)),
         Some(branch) => {
             let shown = tree::shown(branch.as_bytes());
             let text =
@@ -220,7 +222,7 @@ mod tests {
     fn a_branch_is_not_removed_as_a_snapshot() {
         let volume = Name::new("data").expect("a name");
         let find = |text| on_the_line(text, &volume, &catalog(), WallTime::default());
-        assert_eq!(find("3/2").map(|known| known.info.guid), Ok([2; 16]));
+        assert_eq!(find("3/2").map(|(known, _)| known.info.guid), Ok([2; 16]));
         for text in ["tail-eu-1-2", "abab"] {
             let error = find(text).expect_err("a branch");
             assert_eq!(error.code, ErrorCode::Usage);

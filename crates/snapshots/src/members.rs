@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
 use flocker_agent::catalog::browse::{Found, open, with_tree};
-use flocker_agent::catalog::selector::{self, format_time};
+use flocker_agent::catalog::selector;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::{AddedRequest, ResetMembers};
@@ -25,6 +25,7 @@ use crate::changed;
 use crate::context::SnapshotContext;
 use crate::operations::{self, StepReporter, blocking, leads, spec};
 use crate::restore::{backup_name, branch_and_return, skipped, while_stopped};
+use crate::volumes::report;
 
 fn listed(members: &[Name], group: &Name) -> String {
     let names: Vec<&str> = members.iter().map(Name::as_str).collect();
@@ -47,16 +48,20 @@ pub(crate) async fn roll_back(
         there.ok_or_else(|| ApiError::not_found(text).hint("choose a later snapshot"))?;
     }
     if dry_run {
-        let (what, at) = (listed(&members, &volume.name), format_time(known.info.taken_at));
+        let what = listed(&members, &volume.name);
         let restarts =
             cx.service_of(volume.id).map_or("", |_| "; the group's services would be restarted");
-        let text = format!("{what} would be rolled back to {} from {at}{restarts}", known.name());
+        let text = format!("{what} would be rolled back to {}{restarts}", found.describe());
         let snapshot = Some(selector::id(&known.info.guid));
-        return Ok(VolumeChanged { dry_run, snapshot, ..changed(&volume.name, text) });
+        return Ok(found.annotate(VolumeChanged {
+            dry_run,
+            snapshot,
+            ..changed(&volume.name, text)
+        }));
     }
     let from = Some((known.info.guid, known.nodes.clone()));
     let done = run(cx, ResetMembers { volume: volume.id, members, from }, progress).await?;
-    Ok(VolumeChanged { snapshot: Some(known.name()), ..done })
+    Ok(report(found, VolumeChanged { snapshot: Some(known.name()), ..done }))
 }
 
 /// Removes members that no service mounts. The caller takes them out of the project's record.

@@ -50,7 +50,7 @@ pub async fn name(
             taken.snapshot.ok_or_else(|| ApiError::not_found(taken.text))?
         }
     };
-    let known = choose(&snapshot, volume, &catalog, cx.clock.wall())?;
+    let (known, timing) = choose(&snapshot, volume, &catalog, cx.clock.wall())?;
     if let Some(branch) = known.branch {
         let text =
             format!("{} is a branch, and is kept until it is dropped", branch.escape_debug());
@@ -58,10 +58,12 @@ pub async fn name(
     }
     store(cx, vec![snapshot_names::set(id, name, known.info.guid)])?;
     let text = format!(
-        "snapshot {} of {volume} is named {name}, and kept until it is removed",
-        known.name()
+        "snapshot {} of {volume} from {} is named {name}, and kept until it is removed",
+        known.name(),
+        timing.zone.show(known.info.taken_at)
     );
-    Ok(VolumeChanged { snapshot: Some(known.name()), ..changed(volume, text) })
+    let warnings = Vec::from_iter(timing.warning);
+    Ok(VolumeChanged { snapshot: Some(known.name()), warnings, ..changed(volume, text) })
 }
 
 /// Writes changes of names, and drops those of volumes that were purged.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flocker_agent::catalog::browse::{Found, find, with_tree};
 use flocker_agent::catalog::inventory;
-use flocker_agent::catalog::selector::{self, Catalog, Known, format_time, id};
+use flocker_agent::catalog::selector::{self, Catalog, Known, id};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::{find_volume, master};
 use flocker_agent::rpc::{Inventory, SnapshotCommand};
@@ -114,7 +114,7 @@ pub async fn clone(
     let order = SnapshotCommand::Clone { volume, snapshot, names, policy: Box::new(policy) };
     let done = operations::run_on(cx, node, order, progress).await?;
     cx.until_map(|map| new.iter().all(|name| map.volume_named(name).is_some())).await;
-    Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), warnings, ..done })
+    Ok(report(&found, VolumeChanged { snapshot: Some(found.snapshot.name()), warnings, ..done }))
 }
 
 pub async fn snapshot_now(
@@ -155,14 +155,18 @@ pub async fn restore(
     if dry_run {
         let what = if info.is_folder() { "the directory" } else { "the file" };
         let text = match into {
-            Some(into) => format!("{what} {shown} would be written to {}", into.display()),
+            Some(into) => format!(
+                "{what} {shown} of snapshot {} would be written to {}",
+                found.describe(),
+                into.display()
+            ),
             None => format!(
-                "{what} {shown} from {} would be restored; the current version would be kept \
-                 next to it",
-                format_time(found.snapshot.info.taken_at)
+                "{what} {shown} of snapshot {} would be restored; the current version would be \
+                 kept next to it",
+                found.describe()
             ),
         };
-        return Ok(VolumeChanged { dry_run, ..changed(&name, text) });
+        return Ok(found.annotate(VolumeChanged { dry_run, ..changed(&name, text) }));
     }
     if path.is_empty() {
         let text = "to restore a whole volume, roll it back";
@@ -173,7 +177,7 @@ pub async fn restore(
     let Known { info, nodes: holders, .. } = found.snapshot.clone();
     let order = SnapshotCommand::Restore { volume, snapshot: info.guid, holders, path };
     let done = operations::run_on(cx, master(cx, volume)?, order, progress).await?;
-    Ok(VolumeChanged { snapshot: Some(found.snapshot.name()), ..done })
+    Ok(report(&found, VolumeChanged { snapshot: Some(found.snapshot.name()), ..done }))
 }
 
 pub async fn rollback(
@@ -197,13 +201,18 @@ pub async fn rollback(
         let service = cx.service_of(id);
         let stops =
             service.map_or_else(String::new, |s| format!("; {} would be restarted", s.name));
-        let at = format_time(found.snapshot.info.taken_at);
-        let text = format!("volume {volume} would be rolled back to {name} from {at}{stops}");
+        let text = format!("volume {volume} would be rolled back to {}{stops}", found.describe());
         let snapshot = Some(selector::id(&found.snapshot.info.guid));
-        return Ok(VolumeChanged { dry_run, snapshot, ..changed(volume, text) });
+        return Ok(found.annotate(VolumeChanged { dry_run, snapshot, ..changed(volume, text) }));
     }
     let order = SnapshotCommand::Rollback { volume: id, to: found.snapshot.info.guid };
-    operations::run_on(cx, master, order, progress).await
+    Ok(report(&found, operations::run_on(cx, master, order, progress).await?))
+}
+
+/// Adds the snapshot that was chosen to the result of a command, which may have run without a plan.
+pub fn report(found: &Found, done: VolumeChanged) -> VolumeChanged {
+    let text = format!("{} (snapshot {})", done.text, found.describe());
+    found.annotate(VolumeChanged { text, ..done })
 }
 
 pub async fn details(cx: &Arc<Context>, name: &Name) -> Result<VolumeDetails, ApiError> {

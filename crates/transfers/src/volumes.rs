@@ -105,6 +105,7 @@ impl Coordinator {
             (master, _) => {
                 let found =
                     Box::pin(find(&cx, &volume, snapshot.as_deref().unwrap_or("newest"))).await?;
+                self.user.warn(found.timing.warning).await;
                 let (nodes, info) = (found.snapshot.nodes, found.snapshot.info);
                 let live = nodes.into_iter().filter(|node| cx.is_live(*node));
                 let holder = live.min_by_key(|node| *node != cx.me).ok_or_else(|| {

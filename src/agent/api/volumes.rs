@@ -22,7 +22,7 @@ use flocker_releases::deployment::project_removal;
 use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::export::write_out;
 use flocker_snapshots::volumes::{
-    branches, clone, details, fits, restore, rollback, rollback_members, set, snapshot_now,
+    branches, clone, details, fits, report, restore, rollback, rollback_members, set, snapshot_now,
     snapshots,
 };
 use flocker_snapshots::{changed, delete, mount, naming, operations, trash};
@@ -69,12 +69,15 @@ pub(crate) async fn run(
         VolumeRequest::Restore { volume, snapshot, path, into, dry_run } => {
             let found = find(cx, &volume, &snapshot).await?;
             match into {
-                Some(into) if !dry_run => write_out(cx, found, path, into).await?,
+                Some(into) if !dry_run => {
+                    report(&found, write_out(cx, found.clone(), path, into).await?)
+                }
                 into => restore(cx, found, path, into, dry_run, &progress).await?,
             }
         }
         VolumeRequest::Mount { volume, snapshot, at } => {
-            mount::mount(cx, find(cx, &volume, &snapshot).await?, at).await?
+            let found = find(cx, &volume, &snapshot).await?;
+            report(&found, mount::mount(cx, found.clone(), at).await?)
         }
         VolumeRequest::Unmount { at } => mount::unmount(cx, at).await?,
         VolumeRequest::Rollback { volume, snapshot, dry_run } => {

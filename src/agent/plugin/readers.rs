@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_agent::catalog::browse::{Found, with_tree};
-use flocker_agent::catalog::selector::Known;
+use flocker_agent::catalog::selector::{Known, Timing};
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::state::docker_volumes::names;
 use flocker_agent::volume::staging::INCOMPLETE;
@@ -210,7 +210,7 @@ async fn snapshot(cx: &Arc<Context>, target: &Target) -> Result<Found, ApiError>
     let unfilled = || ApiError::not_found(format!("volume {name} has not been filled yet"));
     let newest = blocking(cx, move |backend| Ok(backend.list(id)?.pop())).await?;
     let snapshot = Known { info: newest.ok_or_else(unfilled)?, nodes: vec![cx.me], branch: None };
-    let found = Found { volume, snapshot };
+    let found = Found { volume, snapshot, timing: Timing::default() };
     let top = target.directory.as_ref().map(ToString::to_string).unwrap_or_default();
     let is_filled = with_tree(cx, &found, move |tree| {
         Ok(tree.look(INCOMPLETE.as_bytes())?.is_none()

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flocker_api::{
     ApiError, DiffReport, EntryKind, FileChange, FileEntry, FilePath, FileRequest, Listing, Totals,
+    VolumeChanged,
 };
 use flocker_base::{Name, StoreId, VolumeId, WallTime};
 use flocker_gossip::map::Listed;
@@ -17,7 +18,7 @@ use flocker_tasks::spawn_blocking;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::selector::{Known, choose};
+use super::selector::{Known, Timing, choose};
 use super::{grouped, inventory};
 use crate::context::Context;
 use crate::context::error::of_backend;
@@ -31,16 +32,32 @@ const PIECES: usize = 8;
 const PIECE: usize = 128 * 1024;
 
 /// A snapshot of a volume, and who has it.
+#[derive(Clone)]
 pub struct Found {
     pub volume: Arc<Listed<VolumeSpec>>,
     pub snapshot: Known,
+    pub timing: Timing,
+}
+
+impl Found {
+    /// The snapshot with its time and zone, for a plan or a result.
+    pub fn describe(&self) -> String {
+        let taken = self.timing.zone.show(self.snapshot.info.taken_at);
+        format!("{} from {taken}", self.snapshot.name())
+    }
+
+    /// Adds what the user must know about the choice of the snapshot to a plan or a result.
+    pub fn annotate(&self, mut done: VolumeChanged) -> VolumeChanged {
+        done.warnings.extend(self.timing.warning.clone());
+        done
+    }
 }
 
 pub async fn find(cx: &Arc<Context>, volume: &Name, snapshot: &str) -> Result<Found, ApiError> {
     let volume = find_volume(cx, volume)?;
     let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
-    let snapshot = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall())?;
-    Ok(Found { volume, snapshot })
+    let (snapshot, timing) = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall())?;
+    Ok(Found { volume, snapshot, timing })
 }
 
 /// Opens a snapshot in the layout that its volume has now. Blocks.
@@ -107,8 +124,8 @@ pub async fn diff(
     let spec = find_volume(cx, &volume)?;
     let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
     let now = cx.clock.wall();
-    let old = choose(&from, &volume, &catalog, now)?;
-    let new = choose(to.as_deref().unwrap_or("newest"), &volume, &catalog, now)?;
+    let (old, timing) = choose(&from, &volume, &catalog, now)?;
+    let (new, new_timing) = choose(to.as_deref().unwrap_or("newest"), &volume, &catalog, now)?;
     let most = usize::try_from(most).unwrap_or(usize::MAX).min(MAX_ENTRIES);
     let mut report = DiffReport {
         volume,
@@ -118,8 +135,9 @@ pub async fn diff(
         added: Totals::default(),
         removed: Totals::default(),
         changed: Totals::default(),
+        warnings: timing.warning.iter().cloned().chain(new_timing.warning).collect(),
     };
-    let found = Found { volume: spec, snapshot: old };
+    let found = Found { volume: spec, snapshot: old, timing };
     let (all, runtime, id) = (Arc::clone(cx), Handle::current(), found.volume.spec.id);
     with_tree(cx, &found, move |old| {
         let new = open(&all, &runtime, id, new.info.guid, &new.nodes)?;
@@ -159,12 +177,13 @@ pub async fn browse(
     most: u32,
 ) -> Result<Listing, ApiError> {
     let snapshot = found.snapshot.name();
+    let warnings = Vec::from_iter(found.timing.warning.clone());
     let most = usize::try_from(most).unwrap_or(MAX_ENTRIES).clamp(1, MAX_ENTRIES);
     with_tree(cx, &found, move |look| {
         let path = path.as_bytes();
         match look.look(path)? {
             Some(info) if !info.is_folder() => {
-                Ok(Listing { snapshot, folder: false, entries: vec![file_entry(info)] })
+                Ok(Listing { snapshot, folder: false, entries: vec![file_entry(info)], warnings })
             }
             None => {
                 Err(BackendError::NotThere { what: "file or directory", path: tree::shown(path) })
@@ -172,7 +191,7 @@ pub async fn browse(
             Some(_) => {
                 let listed = look.list(path, after.as_ref().map(FilePath::as_bytes), most)?;
                 let entries = listed.into_iter().map(file_entry).collect();
-                Ok(Listing { snapshot, folder: true, entries })
+                Ok(Listing { snapshot, folder: true, entries, warnings })
             }
         }
     })

@@ -11,7 +11,7 @@ use flocker_replicate::{BackendError, Guid, SnapshotInfo};
 use flocker_tasks::spawn_blocking;
 use tokio::task::JoinSet;
 
-use super::selector::{Catalog, Known};
+use super::selector::{Catalog, Known, scale_of};
 use crate::context::replicas::replica_nodes;
 use crate::context::rpc_client::call_peer;
 use crate::context::{Context, lookup};
@@ -133,7 +133,8 @@ pub async fn gather(cx: &Arc<Context>, volume: VolumeId) -> (Catalog, Vec<(Store
     let unheard = master.filter(|it| !answered.contains(it) && cx.is_live(*it));
     let unheard = unheard.map(|it| cx.name_of(it));
     let (line, names) = (line.into_values().collect(), snapshot_names::of(&view, volume));
-    (Catalog { line, branches, silent, unheard, names }, holders)
+    let scale = view.volume(&volume).map(|listed| scale_of(&listed.spec)).unwrap_or_default();
+    (Catalog { line, branches, silent, unheard, names, scale }, holders)
 }
 
 /// Those of these nodes that did not answer.

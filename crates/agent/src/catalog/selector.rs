@@ -6,7 +6,10 @@ use std::time::{Duration, SystemTime};
 use data_encoding::HEXLOWER;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Head, Name, StoreId, WallTime};
-use flocker_replicate::{Guid, SnapshotInfo};
+use flocker_gossip::model::VolumeSpec;
+use flocker_protocol::moment::{Moment, Zone};
+use flocker_replicate::retention::StateAt;
+use flocker_replicate::{Guid, Scale, SnapshotInfo};
 
 use crate::rpc::BranchInventory;
 
@@ -26,6 +29,14 @@ pub struct Catalog {
     pub unheard: Option<Name>,
     /// The names that users and updates gave to snapshots.
     pub names: Vec<(String, Guid)>,
+    /// The volume's retention settings.
+    pub scale: Scale,
+}
+
+/// A volume's retention settings.
+pub const fn scale_of(volume: &VolumeSpec) -> Scale {
+    let keep = volume.policy.keep;
+    Scale { all: keep.all, hourly: keep.hourly, daily: keep.daily }
 }
 
 /// A snapshot and who holds it.
@@ -46,31 +57,44 @@ impl Known {
     }
 }
 
+/// How the time of a chosen snapshot is reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Timing {
+    /// The zone in which the user gave a time.
+    pub zone: Zone,
+    /// Says that the snapshot may be older than the state at that time.
+    pub warning: Option<String>,
+}
+
 /// Finds the one that is meant.
 ///
 /// # Errors
-/// [`ErrorCode::NotFound`] if there is none, [`ErrorCode::Usage`] if the text says nothing or fits
-/// several.
+/// [`ErrorCode::NotFound`] if there is none, [`ErrorCode::Usage`] if the text says nothing, fits
+/// several or is a time in the future.
 pub fn choose(
     text: &str,
     volume: &Name,
     catalog: &Catalog,
     now: WallTime,
-) -> Result<Known, ApiError> {
+) -> Result<(Known, Timing), ApiError> {
     let text = text.trim();
+    let untimed = |known| (known, Timing::default());
     if let Some(found) = branch(text, volume, catalog)? {
-        return Ok(found);
+        return Ok(untimed(found));
     }
     let list = format!("list them: flocker snapshot ls {volume}");
     if let Some((_, guid)) = catalog.names.iter().find(|(name, _)| name == text) {
         let lost = format!("no live node has snapshot {text} of {volume}");
         return by_id(&id(guid), volume, catalog)
+            .map(untimed)
             .map_err(|_none| ApiError::not_found(lost).hint(list));
     }
     let (line, is_newest) = (&catalog.line, is_newest(text));
+    let moment = Moment::parse(text, now);
+    moment.map_or(Ok(()), |moment| moment.require_past(now))?;
     // What was taken before another snapshot is known as far as it is wanted.
     let may_be_newer = |at| line.last().is_none_or(|last| last.info.taken_at <= at);
-    let wants_newer = is_newest || moment(text, now).is_some_and(may_be_newer);
+    let wants_newer = is_newest || moment.is_some_and(|moment| may_be_newer(moment.end));
     if let Some(master) = catalog.unheard.as_ref().filter(|_| wants_newer) {
         let text = format!("{master}, the master of {volume}, did not list its snapshots in time");
         let hint = "try again in a moment, or specify a snapshot by number: flocker snapshot ls";
@@ -78,26 +102,55 @@ pub fn choose(
     }
     if is_newest {
         let none = || ApiError::not_found(format!("volume {volume} has no snapshot yet"));
-        return line.last().cloned().ok_or_else(none);
+        return line.last().cloned().map(untimed).ok_or_else(none);
     }
     if let Some(head) = head(text) {
         let found = line.iter().find(|known| known.info.head == head);
         let none = || ApiError::not_found(format!("volume {volume} has no snapshot {head}"));
-        return found.cloned().ok_or_else(|| none().hint(list));
+        return found.cloned().map(untimed).ok_or_else(|| none().hint(list));
     }
-    if let Some(moment) = moment(text, now) {
-        let found = line.iter().rfind(|known| known.info.taken_at <= moment);
-        return found.cloned().ok_or_else(|| {
-            let oldest = line.first().map_or_else(
-                || "it has none yet".to_owned(),
-                |first| format!("the oldest is from {}", format_time(first.info.taken_at)),
-            );
-            let text =
-                format!("volume {volume} has no snapshot from {} or earlier", format_time(moment));
-            ApiError::not_found(format!("{text}: {oldest}")).hint(list)
-        });
-    }
-    by_id(text, volume, catalog).map_err(|error| error.hint(list))
+    let found = match moment {
+        Some(moment) => by_time(moment, volume, catalog, now),
+        None => by_id(text, volume, catalog).map(untimed),
+    };
+    found.map_err(|error| error.hint(list))
+}
+
+/// The state at the end of a moment, or the earlier one that retention has kept in its place.
+fn by_time(
+    moment: Moment,
+    volume: &Name,
+    catalog: &Catalog,
+    now: WallTime,
+) -> Result<(Known, Timing), ApiError> {
+    let line: Vec<_> = catalog.line.iter().map(|known| known.info.clone()).collect();
+    let zone = moment.zone;
+    let asked = zone.show(moment.end.min(now));
+    let describe = |info: &SnapshotInfo| format!("{} from {}", info.head, zone.show(info.taken_at));
+    let chosen =
+        |index: usize, warning| Ok((catalog.line[index].clone(), Timing { zone, warning }));
+    let refuse = |nearest: &str| {
+        Err(ApiError::not_found(format!("volume {volume} has no snapshot of {asked}: {nearest}")))
+    };
+    let index = match catalog.scale.state_at(&line, moment.end, now) {
+        StateAt::Exact(index) => return chosen(index, None),
+        StateAt::Approximate(index) => index,
+        // A snapshot that is kept for its name can still be called by the time that a listing shows.
+        StateAt::Gone(Some(index)) if line[index].taken_at >= moment.start => index,
+        StateAt::Gone(Some(index)) => {
+            let around: Vec<_> = line[index..].iter().take(2).map(describe).collect();
+            return refuse(&format!("the nearest are {}", around.join(" and ")));
+        }
+        StateAt::Gone(None) => {
+            let oldest = line.first().map(|first| format!("the oldest is {}", describe(first)));
+            return refuse(oldest.as_deref().unwrap_or("it has none yet"));
+        }
+    };
+    let warning = format!(
+        "{volume} may have changed between snapshot {} and {asked}; no snapshot in between is kept",
+        describe(&line[index])
+    );
+    chosen(index, Some(warning))
 }
 
 fn is_newest(text: &str) -> bool {
@@ -106,7 +159,7 @@ fn is_newest(text: &str) -> bool {
 
 /// Whether this text selects a snapshot by its time, so that it cannot be a name.
 pub fn is_time(text: &str) -> bool {
-    is_newest(text) || moment(text, WallTime::default()).is_some()
+    is_newest(text) || Moment::parse(text, WallTime::default()).is_some()
 }
 
 fn branch(text: &str, volume: &Name, catalog: &Catalog) -> Result<Option<Known>, ApiError> {
@@ -190,24 +243,9 @@ fn head(text: &str) -> Option<Head> {
     Some(Head::new(epoch, seq.parse().ok()?))
 }
 
-/// The last moment of what the text says: a day, a minute, a second (in UTC), or an age.
+/// The last millisecond of a time or an age.
 pub fn moment(text: &str, now: WallTime) -> Option<WallTime> {
-    if let Some(age) = text.strip_suffix("ago") {
-        let age = age.trim_end_matches([' ', '-', '.']);
-        let age = humantime::parse_duration(age).ok()?;
-        let millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        return Some(WallTime::from_millis(now.as_millis().saturating_sub(millis)));
-    }
-    let plain = text.strip_suffix(['Z', 'z']).unwrap_or(text);
-    let (whole, span) = match plain.len() {
-        10 => (format!("{plain} 00:00:00"), 86_400_000),
-        16 => (format!("{plain}:00"), 60_000),
-        19 => (plain.to_owned(), 1000),
-        _ => return None,
-    };
-    let at = humantime::parse_rfc3339_weak(&whole).ok()?;
-    let since = at.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-    Some(WallTime::from_millis(u64::try_from(since.as_millis()).ok()? + span - 1))
+    Moment::parse(text, now).map(|moment| moment.end)
 }
 
 /// A moment as people write it, in UTC.
@@ -272,7 +310,7 @@ mod tests {
     fn chosen(text: &str) -> Result<u8, ErrorCode> {
         let now = WallTime::from_millis(TEN_FIFTEEN + 100_000);
         let found = choose(text, &volume(), &catalog(), now);
-        found.map(|known| known.info.guid[0]).map_err(|error| {
+        found.map(|(known, _)| known.info.guid[0]).map_err(|error| {
             assert!(!error.message.is_empty() && !error.hint.is_empty(), "{error:?}");
             error.code
         })
@@ -286,6 +324,7 @@ mod tests {
             ("2026-11-27 10:15", 2),
             ("2026-11-27T10:15:00Z", 0),
             ("2026-11-27T10:15:20", 1),
+            ("2026-11-27T19:15:20+09:00", 1),
             ("2026-11-27", 4),
             ("1m ago", 2),
             ("1m-ago", 2),
@@ -323,6 +362,33 @@ mod tests {
         {
             assert_eq!(chosen(text), Err(ErrorCode::Usage), "{text}");
         }
+    }
+
+    #[test]
+    fn a_local_time_that_is_in_the_future_in_utc_does_not_give_the_newest() {
+        assert_eq!(chosen("2026-11-27 19:15:20"), Err(ErrorCode::Usage));
+    }
+
+    #[test]
+    fn a_state_that_is_gone_is_approximated_with_a_warning_or_refused() {
+        let mut catalog = catalog();
+        catalog.line.remove(1);
+        let ask = |text, days: u64| {
+            let now = WallTime::from_millis(TEN_FIFTEEN + 100_000 + days * 86_400_000);
+            choose(text, &volume(), &catalog, now).map(|(_, timing)| timing.warning)
+        };
+        assert_eq!(ask("2026-11-27T10:15:50", 2), Ok(None));
+        assert_eq!(
+            ask("2026-11-27T11:15:30+01:00", 2).expect("it is near").expect("a warning"),
+            "data may have changed between snapshot 3/0 from 2026-11-27 11:15:00 +01:00 and \
+             2026-11-27 11:15:30 +01:00; no snapshot in between is kept"
+        );
+        assert_eq!(
+            ask("2026-11-27T10:15:30", 40).expect_err("it is too old").message,
+            "volume data has no snapshot of 2026-11-27 10:15:30 UTC: the nearest are 3/0 from \
+             2026-11-27 10:15:00 UTC and 3/2 from 2026-11-27 10:15:40 UTC"
+        );
+        assert!(ask("2026-11-27T10:15:00", 40).is_ok(), "its own time names a snapshot");
     }
 
     proptest! {

@@ -138,10 +138,14 @@ fn show_changed(context: &Context, done: VolumeChanged) -> Result<(), Ended> {
     if context.json() {
         return output::document(done);
     }
-    for warning in &done.warnings {
+    warn(&done.warnings);
+    if context.quiet() { Ok(()) } else { output::result(&format!("{}\n", clean(&done.text))) }
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
         output::note(&format!("warning: {}", clean(warning)));
     }
-    if context.quiet() { Ok(()) } else { output::result(&format!("{}\n", clean(&done.text))) }
 }
 
 /// The same for what a person should have seen first: tells what would be done, and asks. The request is made for
@@ -398,7 +402,10 @@ fn absolute(path: PathBuf) -> Result<PathBuf, ApiError> {
 async fn diff(context: &Context, request: VolumeRequest) -> Result<(), Ended> {
     match ask(context, request, NOTHING_CHANGED).await? {
         VolumeReply::Diff(report) if context.json() => output::document(report),
-        VolumeReply::Diff(report) => output::result(&crate::render::diff(&report, context.quiet())),
+        VolumeReply::Diff(report) => {
+            warn(&report.warnings);
+            output::result(&crate::render::diff(&report, context.quiet()))
+        }
         _ => Err(nonsense()),
     }
 }
@@ -420,6 +427,9 @@ async fn browse(context: &Context, args: SnapshotBrowse) -> Result<(), Ended> {
         let VolumeReply::Listing(page) = ask(context, request, NOTHING_CHANGED).await? else {
             return Err(nonsense());
         };
+        if after.is_none() && !context.json() {
+            warn(&page.warnings);
+        }
         if !page.folder && !context.json() {
             page.snapshot.clone_into(&mut snapshot);
             return print(context, FileRequest { volume, snapshot, path }).await;

@@ -65,9 +65,9 @@ permanently lost. Prompts for confirmation unless --yes is given.";
 pub(crate) const SNAPSHOT_LS: &str = "\
 Lists the snapshots in a volume's main history, newest first, with the nodes that hold each.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.";
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+by a prefix of its id, or as 'newest'. Specify a branch by name.";
 
 pub(crate) const SNAPSHOT_CREATE: &str = "\
 Takes a snapshot now, if data has changed since the last one. It is replicated and pruned like \
@@ -87,26 +87,26 @@ be removed, nor can one that a replica needs to catch up. Nodes that do not resp
 snapshot and are listed: repeat the command when they are back. Prompts for confirmation unless \
 --yes is given.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), or by a prefix of its id. To remove a branch, use 'flocker \
-volume branch drop'.
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+or by a prefix of its id. To remove a branch, use 'flocker volume branch drop'.
 
 With --all, removes a restore point of the project. Its snapshots then expire like any other.";
 
 pub(crate) const SNAPSHOT_DIFF: &str = "\
 Lists the files added (+), removed (-) or changed (~) between two snapshots, with their sizes.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.";
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+by a prefix of its id, or as 'newest'. Specify a branch by name.";
 
 pub(crate) const SNAPSHOT_BROWSE: &str = "\
 Lists a directory or prints a file in a snapshot, from any node that holds it. Symbolic links are \
 shown but never followed.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.";
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+by a prefix of its id, or as 'newest'. Specify a branch by name.";
 
 pub(crate) const SNAPSHOT_RESTORE: &str = "\
 Restores a file or directory from a snapshot into the volume while its service runs. Nothing is \
@@ -114,9 +114,9 @@ overwritten: the current version is kept next to it, with .before-... and the ti
 name. With --to, writes to a new path on the agent's machine instead and leaves the volume \
 unchanged.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.";
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+by a prefix of its id, or as 'newest'. Specify a branch by name.";
 
 pub(crate) const SNAPSHOT_MOUNT: &str = "\
 Mounts a snapshot or branch read-only on an empty directory of the agent's machine. No data is \
@@ -124,9 +124,9 @@ copied, and the snapshot may be on another node. The mount lasts until 'flocker 
 or until the agent stops. Requires /dev/fuse and, if the agent is not root, Debian's fuse3 \
 package.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.";
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+by a prefix of its id, or as 'newest'. Specify a branch by name.";
 
 pub(crate) const SNAPSHOT_UNMOUNT: &str = "\
 Unmounts a snapshot mounted with 'flocker snapshot mount'. The empty directory remains. Programs \
@@ -137,9 +137,9 @@ Rolls a whole volume back to a snapshot. Its service is stopped and restarted, a
 held in the meantime. The previous state is kept as a branch named before-... with the time, so \
 the rollback can be undone. Prompts for confirmation unless --yes is given.
 
-Specify a snapshot by time (2026-11-27T10:15, in UTC: the state at the end of that minute), by \
-age ('10m ago'), as listed (3/17), by a prefix of its id, or as 'newest'. Specify a branch by \
-name.";
+Specify a snapshot by time (2026-11-27T10:15, in UTC or with an offset such as +09:00: the state \
+at the end of that minute), by age ('10m ago'), as listed (3/17), \
+by a prefix of its id, or as 'newest'. Specify a branch by name.";
 
 pub(crate) fn volume_create() -> String {
     page(

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use flocker_agent::catalog::browse::{Found, find};
-use flocker_agent::catalog::selector::{format_time, id, moment};
+use flocker_agent::catalog::selector::{Timing, id};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::find_volume;
 use flocker_api::{ApiError, ProjectRequest};
@@ -13,6 +13,7 @@ use flocker_base::{Name, VolumeId, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_manifest::PolicyDraft;
 use flocker_plan::deploy::project::cloning::Cloning;
+use flocker_protocol::moment::{Moment, Zone};
 use flocker_records::groups;
 use flocker_releases_core::fates::{Fate, Saved, VolumeFate, fate};
 use flocker_releases_core::restore_points::{self, Cause, PointVolume, RestorePoint};
@@ -30,6 +31,7 @@ pub(crate) struct VolumeClone {
     snapshot: Option<String>,
     /// `None` if the snapshot has yet to be taken.
     taken_at: Option<WallTime>,
+    timing: Timing,
     /// Why it is not from the same instant as the others.
     fault: Option<String>,
     /// Whether the original is newer than that time. The deployment then creates this volume empty.
@@ -40,15 +42,18 @@ pub(crate) struct VolumeClone {
 
 impl fmt::Display for VolumeClone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, original, taken_at, fault, .. } = self;
+        let Self { name, original, taken_at, timing, fault, .. } = self;
         if self.is_empty {
             let fate = VolumeFate { volume: name.clone(), fate: Fate::CreatedEmpty };
             return write!(f, "{fate}, because {original} did not exist yet");
         }
-        let time = taken_at.map_or_else(|| "now".to_owned(), format_time);
+        let time = taken_at.map_or_else(|| "now".to_owned(), |at| timing.zone.show(at));
         write!(f, "volume {name} is a clone of {original} as of {time}")?;
         if let Some(why) = fault {
             write!(f, ", not of the project's common instant: {why}")?;
+        }
+        if let Some(warning) = &timing.warning {
+            write!(f, " ({warning})")?;
         }
         self.later_members.iter().try_for_each(|member| {
             let fate = VolumeFate { volume: member.clone(), fate: Fate::CreatedEmpty };
@@ -67,7 +72,7 @@ pub(super) async fn snapshots(
     let at = source.at.as_deref();
     let point = at.and_then(|name| restore_points::find(&cx.map_view(), &source.project, name));
     // A volume that the point lacks, such as an external one, goes by the point's time.
-    let time = point.as_ref().map(|point| format_time(point.taken));
+    let time = point.as_ref().map(|point| Zone::default().show(point.taken));
     select(cx, cloning, point.as_ref(), time.as_deref().or(at)).await
 }
 
@@ -105,6 +110,7 @@ async fn select(
             original,
             snapshot: None,
             taken_at: None,
+            timing: Timing::default(),
             fault: None,
             is_empty: false,
             later_members: BTreeSet::new(),
@@ -115,7 +121,8 @@ async fn select(
             let found = match Box::pin(snapshot(cx, &clone.original, saved, at)).await {
                 Ok(found) => found,
                 Err(error) => {
-                    let time = point.map(|point| point.taken).or(moment(at, cx.clock.wall()));
+                    let asked = Moment::parse(at, cx.clock.wall()).map(|moment| moment.end);
+                    let time = point.map(|point| point.taken).or(asked);
                     let is_newer = saved.is_none() && time.is_some_and(|it| is_newer(volume, it));
                     let source = if is_newer { Saved::Nothing } else { Saved::Lost };
                     if fate(source, false, true) == Some(Fate::Missing) {
@@ -131,6 +138,7 @@ async fn select(
             let saved_members = Box::pin(set_back::members_in(cx, &found, members.clone())).await?;
             clone.later_members = &members - &saved_members;
             let info = found.snapshot.info;
+            clone.timing = found.timing;
             clone.snapshot = Some(id(&info.guid));
             clone.taken_at = Some(
                 saved.filter(|saved| saved.is_fresh).map_or(info.taken_at, |saved| saved.taken),
