@@ -1,5 +1,6 @@
 //! Where a service may run, where it prefers to, and why it last moved.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -46,6 +47,10 @@ pub struct PlacementRules {
     /// Overrides the cluster's mode, unless that is [`RebalanceMode::Off`].
     #[serde(skip_serializing_if = "is_default")]
     pub rebalance: Option<RebalanceMode>,
+    /// The nodes that have no files in a host path that the service reads, each with that path. They may hold a
+    /// replica, but cannot run the service. Agents derive this from the nodes' reports.
+    #[serde(skip)]
+    pub lacking_files: BTreeMap<StoreId, String>,
 }
 
 impl PlacementRules {

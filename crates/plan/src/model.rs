@@ -98,6 +98,9 @@ pub trait Decode {
     /// The paths of its node in which it keeps data. They pin it to that node.
     fn host_paths(&self) -> Vec<String>;
 
+    /// The paths of its node that it only reads, sorted. It runs only on nodes that have their files.
+    fn read_only_paths(&self) -> Vec<String>;
+
     fn log_directory(&self) -> Option<LogDirectory>;
 
     /// Whether it runs only on a schedule or on demand.
@@ -157,17 +160,11 @@ impl Decode for ContainerOptions {
     }
 
     fn host_paths(&self) -> Vec<String> {
-        let shared = self.shared().paths;
-        let binds = self.host_config.get("Binds").and_then(Value::as_array).filter(|_| self.pinned);
-        let pins = |bind: &Value| {
-            let mut parts = bind.as_str()?.split(':');
-            let path = parts.next()?;
-            let is_own = path.starts_with('/')
-                && !is_system_path(path)
-                && !shared.keys().any(|top| Path::new(path).starts_with(top));
-            (is_own && parts.nth(1)?.starts_with("rw")).then(|| path.to_owned())
-        };
-        binds.into_iter().flatten().filter_map(pins).collect()
+        if self.pinned { own_paths(self, true) } else { Vec::new() }
+    }
+
+    fn read_only_paths(&self) -> Vec<String> {
+        BTreeSet::from_iter(own_paths(self, false)).into_iter().collect()
     }
 
     fn mirrors(&self) -> Mirrors {
@@ -193,6 +190,37 @@ impl Decode for ContainerOptions {
     fn is_one_off_only(&self) -> bool {
         self.job && (self.setup().on_demand || self.policy().schedule.is_some())
     }
+}
+
+/// An entry of a container's `Binds`.
+pub(crate) struct Bind<'a> {
+    pub(crate) source: &'a str,
+    pub(crate) target: &'a str,
+    pub(crate) is_writable: bool,
+}
+
+pub(crate) fn binds(options: &ContainerOptions) -> impl Iterator<Item = Bind<'_>> {
+    let all = options.host_config.get("Binds").and_then(Value::as_array).into_iter().flatten();
+    all.filter_map(|bind| {
+        let mut parts = bind.as_str()?.split(':');
+        Some(Bind {
+            source: parts.next()?,
+            target: parts.next()?,
+            is_writable: parts.next()?.starts_with("rw"),
+        })
+    })
+}
+
+/// The sources of the binds that are neither the system's nor shared by all nodes.
+fn own_paths(options: &ContainerOptions, is_writable: bool) -> Vec<String> {
+    let is_own = |path: &&str| {
+        path.starts_with('/')
+            && !is_system_path(path)
+            && !options.shared().paths.keys().any(|top| Path::new(path).starts_with(top))
+    };
+    let sources =
+        binds(options).filter(|bind| bind.is_writable == is_writable).map(|bind| bind.source);
+    sources.filter(is_own).map(str::to_owned).collect()
 }
 
 /// The host paths of several containers, sorted and each once.

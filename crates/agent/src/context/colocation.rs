@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, VolumeId};
 use flocker_gossip::map::{Annotation, MapView};
-use flocker_gossip::model::{ProjectSpec, RebalanceMode, ServiceSpec};
+use flocker_gossip::model::{PlacementRules, ProjectSpec, RebalanceMode, ServiceSpec};
 use flocker_placement::colocation::Colocation;
 use flocker_placement::eligibility::{Needs, combined};
 use flocker_placement::moves::Unit;
 use flocker_plan::deploy::project::history::History;
 use flocker_records::annotations::TOGETHER;
-use flocker_records::{ensembles, lifecycle, projects};
+use flocker_records::{ensembles, host_paths, lifecycle, projects};
 
 use super::Context;
 use super::capabilities::{self, Capability};
@@ -125,6 +125,7 @@ pub fn read(view: &MapView, record: &ProjectSpec) -> Colocation {
     let mut project = Colocation::new(record.name.clone());
     let mut volumes = BTreeSet::new();
     let mut rules = Vec::new();
+    let mut lacking_files = BTreeMap::new();
     for service in record.services.values().filter_map(|name| view.service_named(name)) {
         match service.volume_id() {
             Some(volume) if view.services_with(volume).all(|user| is_single(&user.spec)) => {
@@ -135,6 +136,7 @@ pub fn read(view: &MapView, record: &ProjectSpec) -> Colocation {
         }
         project.services.insert(service.name.clone());
         rules.extend(rules_of(view, service));
+        lacking_files.extend(host_paths::lacking(view, service));
     }
     for volume in volumes.iter().filter_map(|id| view.volume(id)) {
         let placement = view.placement(&volume.id);
@@ -144,7 +146,7 @@ pub fn read(view: &MapView, record: &ProjectSpec) -> Colocation {
             .replicas
             .extend(placement.map_or(&volume.birth.replicas, |placed| &placed.replicas));
     }
-    Colocation { rules: combined(rules), ..project }
+    Colocation { rules: PlacementRules { lacking_files, ..combined(rules) }, ..project }
 }
 
 fn was_spread(view: &MapView, record: &ProjectSpec) -> bool {

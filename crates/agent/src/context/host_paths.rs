@@ -14,6 +14,8 @@ use super::rpc_client::query_peer;
 use crate::node::host_paths;
 use crate::rpc::AddedRequest;
 
+pub mod read_only;
+
 /// Longer than a node may take to read its paths.
 pub const ASK_TIMEOUT: Duration = host_paths::TIMEOUT.saturating_add(Duration::from_secs(1));
 

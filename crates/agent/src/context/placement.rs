@@ -17,7 +17,7 @@ use flocker_placement::moves::{Cluster, Unit};
 use flocker_placement::repair::Presence;
 use flocker_placement::takeover::Obstacle;
 use flocker_plan::deploy::project;
-use flocker_records::{ensembles, images, shared_storage};
+use flocker_records::{ensembles, host_paths, images, shared_storage};
 use flocker_tasks::spawn_blocking;
 
 use super::Context;
@@ -38,6 +38,7 @@ pub(crate) fn exclusions(view: &MapView, service: &ServiceSpec) -> Vec<NodeMatch
 pub fn needs_of(view: &MapView, service: &ServiceSpec) -> Needs {
     let mut rules = rules_of(view, service).cloned().unwrap_or_default();
     rules.constraints.extend(exclusions(view, service));
+    rules.lacking_files = host_paths::lacking(view, service);
     Needs::new(located(view, rules), service.engine.container().is_some())
 }
 
@@ -48,6 +49,7 @@ pub fn volume_rules(view: &MapView, volume: VolumeId) -> PlacementRules {
     let reserves = combined(services().filter(|it| !it.stopped).filter_map(rules)).reserves;
     let mut all = PlacementRules { reserves, ..combined(services().filter_map(rules)) };
     all.constraints.extend(services().flat_map(|service| exclusions(view, service)));
+    all.lacking_files = host_paths::lacking_for_volume(view, volume);
     located(view, all)
 }
 

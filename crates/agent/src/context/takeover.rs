@@ -13,6 +13,7 @@ use flocker_placement::takeover::{
 use flocker_records::shared_storage;
 
 use super::Context;
+use super::host_paths::read_only::{all_lack_files, lacks_files};
 use super::nodes::has_docker;
 
 /// This node's condition.
@@ -67,12 +68,15 @@ pub fn abstains(cx: &Context, volume: VolumeId, disk_full: bool) -> bool {
     // A master that is shutting down reclaims a release that nobody took up, which frees the voters.
     node.stopping &= cx.map_view().placement(&volume).is_none_or(|it| it.holder != cx.me);
     own_obstacle(cx, volume, &node).is_some_and(|obstacle| !obstacle.only_delays_campaign())
+        || (all_lack_files(cx, volume)
+            && cx.placement(volume).is_some_and(|placed| placed.holder != cx.me))
 }
 
 /// Whether this node lets all other replicas campaign first, because it could not start a service.
 pub(crate) fn campaigns_last(cx: &Context, volume: VolumeId) -> bool {
     own_obstacle(cx, volume, &known_condition(cx)).is_some()
         || lacks_shared_storage(cx, volume, cx.me)
+        || lacks_files(cx, volume, cx.me)
 }
 
 fn own_obstacle(cx: &Context, volume: VolumeId, node: &NodeCondition) -> Option<Obstacle> {
@@ -98,7 +102,9 @@ pub(crate) fn peer_can_take_over(
         in_masters_region: cx.region_of(store).as_ref() == Some(&cx.node.region),
         ..Contender::new(node.as_ref(), &condition)
     };
-    can_take_over(&contender, occasion).is_ok() && !lacks_shared_storage(cx, volume, store)
+    can_take_over(&contender, occasion).is_ok()
+        && !lacks_shared_storage(cx, volume, store)
+        && !lacks_files(cx, volume, store)
 }
 
 /// Whether a node has reported that it lacks the shared storage of one of the volume's services.

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::context::error::StepError;
+use crate::context::host_paths::read_only;
 use crate::context::replicas::replica_nodes;
 use crate::node::mirror_files;
 use crate::state::stateless::definition;
@@ -46,8 +47,12 @@ pub async fn have(cx: &Context, id: &BundleId) -> Result<(), StepError> {
     Err(StepError::Files(why))
 }
 
-/// Sees that the read-only files of a service are unpacked on this node. If they are, it does not yield.
+/// Sees that the read-only files of a service are on this node: it checks its host paths, and unpacks the deployed
+/// ones. If there is nothing to check or unpack, it does not yield.
 pub async fn unpack_for(cx: &Context, service: &ServiceSpec) -> Result<(), StepError> {
+    Box::pin(read_only::require(cx, service))
+        .await
+        .map_err(|lack| StepError::Unfit(lack.to_string()))?;
     unpack_files(cx, service).await?;
     let updated = update_mirrors(cx, service).await;
     if updated.is_err() && can_restart_on_old_mirrors(cx, service) { Ok(()) } else { updated }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flocker_api::ApiError;
+use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::VoterConfig;
 use flocker_placement::takeover::{Contender, Occasion, VolumeCondition, can_take_over};
@@ -15,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use super::emptying;
 use crate::context::Context;
 use crate::context::error::of_map;
+use crate::context::host_paths::read_only;
 use crate::context::nodes::is_old_release;
 use crate::context::rpc_client::{call_peer, condition_of};
 use crate::context::takeover::{own_condition, refusal, require_shared_storage, volume_condition};
@@ -39,6 +40,10 @@ pub async fn check_can_lead(
 /// Answers the master of a volume.
 pub async fn answer(cx: &Context, master: StoreId, volume: VolumeId) -> Result<(), ApiError> {
     require_shared_storage(cx, volume, cx.me)?;
+    Box::pin(read_only::require_for_volume(cx, volume)).await.map_err(|lack| {
+        ApiError::new(ErrorCode::CannotPlace, lack.to_string())
+            .hint("copy the files there, or choose another node")
+    })?;
     if cx.holds(volume).is_none() {
         // A member that moves here must keep its data.
         emptying::cancel(cx, volume).map_err(|error| of_map(&error))?;

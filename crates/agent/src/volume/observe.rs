@@ -3,7 +3,7 @@
 use flocker_base::{Epoch, StoreId, VolumeId};
 use flocker_gossip::lease::LeaseView;
 use flocker_gossip::model::{Placement, ServiceSpec, VolumeSpec};
-use flocker_records::{ensembles, shared_storage};
+use flocker_records::{ensembles, host_paths, shared_storage};
 
 use super::failover::rank_by;
 use super::reconcile::{Lease, LocalCopy, ObservedState, Released, RunningInstance, Tries};
@@ -94,6 +94,7 @@ fn lost_elsewhere(cx: &Context, volume: VolumeId) -> bool {
 fn can_run(cx: &Context, service: &ServiceSpec) -> bool {
     cx.docker.can_run(service)
         && shared_storage::missing_for(&cx.map_view(), service, cx.me).is_none()
+        && !host_paths::lacking(&cx.map_view(), service).contains_key(&cx.me)
 }
 
 /// A move's target may have written before it announced itself. For a member of an ensemble, only that node

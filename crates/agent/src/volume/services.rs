@@ -18,6 +18,7 @@ use super::announce::still_held;
 use super::one_off::quiesce::{freezer, unlisted};
 use super::{emptying, exits, log_directory, members, storage};
 use crate::context::error::StepError;
+use crate::context::host_paths::read_only::lacks_files;
 use crate::context::{Context, primaries, sessions};
 use crate::service::{bundles, gate, images, pairs, secrets, updates};
 use crate::state::gate::Permit;
@@ -148,7 +149,9 @@ pub(super) async fn start(
         return Ok(());
     }
     let has_lease = cx.lease(volume).and_then(|it| it.held).is_some_and(|it| !it.frozen);
-    if let (Err(error), true) = (&started, has_lease && cx.docker.can_run(&service)) {
+    // A node that lacks a host path is no fault of the definition.
+    let is_fit = cx.docker.can_run(&service) && !lacks_files(cx, volume, cx.me);
+    if let (Err(error), true) = (&started, has_lease && is_fit) {
         cx.services.update_failures.did_not_start(&cx.map_view(), &service, &error.to_string());
     }
     started

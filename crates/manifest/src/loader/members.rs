@@ -50,16 +50,10 @@ fn text(path: &Path) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn texts(source: &Source, directory: &Path) -> Vec<String> {
+fn texts(source: &Source) -> Vec<String> {
     let path = match source {
         Source::Local(path) | Source::Config(LocalFiles { origin: Origin::Path(path), .. }) => {
             path.as_path()
-        }
-        // As in `${PWD}/config.xml`.
-        Source::Host(path, _)
-            if directory.is_absolute() && Path::new(path).starts_with(directory) =>
-        {
-            Path::new(path)
         }
         Source::Config(LocalFiles { origin: Origin::Content(text), .. }) => {
             return vec![text.clone()];
@@ -83,7 +77,7 @@ fn states_role(options: &ContainerOptions) -> bool {
 /// Marks the recognized services, and returns what is left to [`attach`].
 pub(super) fn mark(
     services: &mut BTreeMap<Name, Service>,
-    (mounts, directory): (&BTreeMap<Name, Mounts>, &Path),
+    mounts: &BTreeMap<Name, Mounts>,
     networks: &BTreeMap<Name, Membership>,
     jobs: &BTreeSet<Name>,
 ) -> BTreeMap<Name, Guess> {
@@ -95,7 +89,7 @@ pub(super) fn mark(
         let mut candidate =
             Candidate::of(endpoints, draft.engine.container()?, settings, instances)
                 .eligible(!opts_out && !jobs.contains(name));
-        let files = mounts.get(name)?.own.iter().flat_map(|mount| texts(&mount.source, directory));
+        let files = mounts.get(name)?.own.iter().flat_map(|mount| texts(&mount.source));
         files.take(MAX_FILES).for_each(|text| candidate.add_file(&text));
         Some(((name, draft.engine.options_mut()?), candidate))
     });

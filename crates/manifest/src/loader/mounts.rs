@@ -14,6 +14,8 @@ use crate::project::LocalFiles;
 use crate::read;
 use crate::yaml::Node;
 
+pub(super) mod spelling;
+
 /// The options of the short form that are passed to Docker with a path of the node.
 const BIND_FLAGS: [&str; 8] =
     ["z", "Z", "shared", "rshared", "slave", "rslave", "private", "rprivate"];
@@ -35,7 +37,7 @@ pub(super) struct Wanted {
 pub(super) enum Source {
     /// A volume by its name as written; `None` if it is anonymous.
     Volume { name: Option<String>, subpath: String, nocopy: bool },
-    /// A path that the file gives relative to itself.
+    /// A path that the file gives relative to itself, or that is in the project's directory.
     Local(PathBuf),
     /// A path of the node, with Docker's options for it.
     Host(String, Vec<String>),

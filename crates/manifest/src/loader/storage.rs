@@ -159,7 +159,7 @@ fn attach(
             *line,
             path,
             "a global service cannot have a replicated volume",
-            "use an absolute path, 'tmpfs', or ':ro' for files",
+            "use an absolute path outside the project's directory, 'tmpfs', or ':ro' for files",
         );
     } else if draft.instances > Some(1) {
         match keys().find(|key| is_shared(key)) {
@@ -434,7 +434,12 @@ fn bind(
     if shared_paths.is_none_or(|paths| shared::note_bind(options, paths, source, wanted.read_only))
     {
         log.note(line, path, format!("'{shown}' is storage that all nodes share"));
-    } else if wanted.read_only || is_system_path(source) || options.global {
+    } else if wanted.read_only && !is_system_path(source) {
+        let what = format!(
+            "'{shown}' is taken from the node that runs the service, which must have its files"
+        );
+        log.note(line, path, what);
+    } else if is_system_path(source) || options.global {
         log.note(line, path, format!("'{shown}' is taken from the node that runs the service"));
     } else if has_several {
         let what = format!("several instances would write to '{shown}', each on a different node");
@@ -473,7 +478,7 @@ fn is_data(source: &str) -> bool {
 }
 
 /// A path as seen from the project's directory. Both are absolute and clean.
-fn relative(path: &Path, directory: &Path) -> String {
+pub(super) fn relative(path: &Path, directory: &Path) -> String {
     let mut ancestors = directory.ancestors().enumerate();
     let found = ancestors.find_map(|(up, ancestor)| Some((up, path.strip_prefix(ancestor).ok()?)));
     found.map_or_else(

@@ -171,14 +171,17 @@ pub(super) fn project(
         memberships.extend(read.membership.map(|membership| (name.clone(), membership)));
         services.insert(name, read.service);
     }
+    let respelt =
+        super::mounts::spelling::unify(&mut mounts, &context.directory, &defined.shared_paths);
     let jobs = lifecycle::jobs(&lifecycles);
-    let guesses = members::mark(&mut services, (&mounts, &context.directory), &memberships, &jobs);
+    let guesses = members::mark(&mut services, &mounts, &memberships, &jobs);
     let log = &mut *files.log;
     for writer in &volumes.writers {
         mirrors::assign(writer, &mut services, &mut mounts, &mut lifecycles, log);
     }
-    let (volumes, storage) =
+    let (volumes, mut storage) =
         storage::assign(&mut services, &mounts, volumes, (defined, &context.directory), log);
+    storage.respelt = respelt;
     let updates = lifecycles
         .iter()
         .map(|(name, it)| (name.clone(), it.update.policy_of(&services[name])))

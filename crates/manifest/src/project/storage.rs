@@ -27,6 +27,10 @@ pub struct Storage {
     /// For each service, the services whose image volumes it also mounts, each with a read-only
     /// flag.
     pub volumes_from: BTreeMap<Name, Vec<(Name, bool)>>,
+    /// For each service, the mounts whose source is a directory of the project under another name: by target, the
+    /// absolute or relative path that the file has.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub respelt: BTreeMap<Name, BTreeMap<String, String>>,
 }
 
 impl Storage {

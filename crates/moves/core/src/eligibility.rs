@@ -87,6 +87,13 @@ impl Host {
         }
     }
 
+    /// Checks the constraints, and that the node has the files that the service reads.
+    pub fn can_run(&self, rules: &PlacementRules) -> Result<(), Refusal> {
+        self.meets(rules)?;
+        let path = rules.lacking_files.get(&self.store());
+        path.map_or(Ok(()), |path| Err(Refusal::NoFiles(path.clone())))
+    }
+
     /// Checks that a further reservation fits.
     pub fn fits(&self, wanted: Resources) -> Result<(), Refusal> {
         let Some(free) = self.capacity.map(|it| it.minus(self.reserved)) else { return Ok(()) };
@@ -106,9 +113,10 @@ impl Host {
         (rules.constraints.iter().filter(|rule| !self.matches(rule)).count(), self.unmet(rules))
     }
 
-    /// How many of the preferences it does not match.
+    /// How many of the preferences it does not match. A replica is better where it could take over.
     fn unmet(&self, rules: &PlacementRules) -> usize {
-        rules.prefer.iter().filter(|it| !self.matches(it)).count()
+        let lacks_files = rules.lacking_files.contains_key(&self.store());
+        rules.prefer.iter().filter(|it| !self.matches(it)).count() + usize::from(lacks_files)
     }
 }
 
@@ -155,6 +163,7 @@ impl Needs {
 pub fn combined<'a>(all: impl IntoIterator<Item = &'a PlacementRules>) -> PlacementRules {
     all.into_iter().fold(PlacementRules::default(), |mut sum, rules| {
         sum.constraints.extend_from_slice(&rules.constraints);
+        sum.lacking_files.extend(rules.lacking_files.clone());
         sum.prefer.extend_from_slice(&rules.prefer);
         sum.near.extend_from_slice(&rules.near);
         sum.apart.extend_from_slice(&rules.apart);
@@ -191,6 +200,8 @@ pub enum Refusal {
     Storage,
     #[error("does not match '{0}' (it is {1})")]
     Constraint(NodeMatch, String),
+    #[error("has no files in {0}")]
+    NoFiles(String),
     #[error("already runs the {0} instance(s) that max_replicas_per_node allows")]
     MaxPerNode(u16),
     #[error("is {0}")]
@@ -208,7 +219,10 @@ pub fn eligible(host: &Host, needs: &Needs, role: Role) -> Result<(), Refusal> {
     require(!node.witness, Refusal::Witness)?;
     require(needs.storage.is_none() || needs.storage == node.storage, Refusal::Storage)?;
     require(node.docker || !needs.container, Refusal::NoDocker)?;
-    host.meets(&needs.rules)?;
+    match role {
+        Role::Service => host.can_run(&needs.rules)?,
+        Role::Replica => host.meets(&needs.rules)?,
+    }
     if let (Role::Service, Some(limit)) = (role, needs.rules.max_per_node) {
         require(needs.siblings_on(host) < limit, Refusal::MaxPerNode(limit))?;
     }
@@ -245,7 +259,7 @@ pub enum Tier {
     Eligible,
     Overcommitted,
     Marked(Availability),
-    /// It does not match a constraint.
+    /// It does not match a constraint, or lacks the files of a host path.
     Mismatched(Availability),
     Unable,
 }
@@ -255,7 +269,7 @@ pub fn tier(host: &Host, needs: &Needs, role: Role) -> Tier {
         Ok(()) => Tier::Eligible,
         Err(Refusal::NoRoom(..)) => Tier::Overcommitted,
         Err(Refusal::Marked(mark)) => Tier::Marked(mark),
-        Err(Refusal::Constraint(..)) => Tier::Mismatched(host.availability),
+        Err(Refusal::Constraint(..) | Refusal::NoFiles(_)) => Tier::Mismatched(host.availability),
         Err(_) => Tier::Unable,
     }
 }

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::eligibility::Host;
 
+pub mod read_only;
+
 /// What a node has at a path, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Content {

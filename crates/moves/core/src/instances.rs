@@ -50,7 +50,7 @@ pub fn shares(service: &ServiceSpec, needs: Needs, sites: &[Site]) -> BTreeMap<S
         .iter()
         .filter(|site| site.host.candidate.docker || site.anchored.contains_key(&service.id))
         .map(|site| &site.host);
-    hosts.filter(|it| it.meets(&needs.rules).is_ok()).map(|it| (it.store(), 1)).collect()
+    hosts.filter(|it| it.can_run(&needs.rules).is_ok()).map(|it| (it.store(), 1)).collect()
 }
 
 /// Spreads instances by [`score`], then as evenly as possible over regions, then over zones. A single one
@@ -75,7 +75,7 @@ pub fn spread(
             let is_anchored =
                 site.anchored.get(&service).is_some_and(|count| needs.siblings_on(host) < *count)
                     && host.availability < Availability::Drained
-                    && host.meets(&needs.rules).is_ok();
+                    && host.can_run(&needs.rules).is_ok();
             let tier = if is_anchored {
                 Tier::Eligible
             } else {

@@ -205,7 +205,7 @@ pub fn must_leave(host: &Host, rules: &PlacementRules) -> Option<Refusal> {
     if host.has_lost_pool {
         return Some(Refusal::LostPool);
     }
-    host.meets(rules).err().or_else(|| is_drained.then_some(Refusal::Marked(host.availability)))
+    host.can_run(rules).err().or_else(|| is_drained.then_some(Refusal::Marked(host.availability)))
 }
 
 #[cfg(test)]

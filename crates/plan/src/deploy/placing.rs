@@ -11,8 +11,11 @@ use flocker_model::shared::Probe;
 use flocker_model::{Availability, NodeMatch, PlacementRules, ProjectSpec, VolumePolicy};
 use flocker_placement::allocate::{Allocation, Candidate, allocate_among};
 use flocker_placement::colocation::Colocation;
-use flocker_placement::eligibility::{Host, Needs, Role, combined, eligible, refusals, score};
+use flocker_placement::eligibility::{
+    Host, Needs, Refusal, Role, combined, eligible, refusals, score,
+};
 use flocker_placement::host_paths::Survey;
+use flocker_placement::host_paths::read_only::Reports;
 use flocker_placement::images::expected_exclusions;
 use flocker_placement::instances::{Site, spread};
 use flocker_placement::voters::MIN_VOTERS;
@@ -73,6 +76,7 @@ impl Placer {
                 continue;
             }
             rules.constraints.extend(self.exclusions(draft));
+            rules.lacking_files = self.lacking_files(draft);
             project.services.insert(name.clone());
             all.push(rules);
         }
@@ -105,6 +109,10 @@ impl Placer {
         if has_place { narrowed } else { needs }
     }
 
+    fn lacking_files(&self, draft: &ServiceDraft) -> BTreeMap<StoreId, String> {
+        Reports::of(&self.host_paths, &draft.engine.options().read_only_paths()).lacking()
+    }
+
     /// The index of the project that all these services are single instances of.
     fn project_of(&self, users: &Users<'_>) -> Option<usize> {
         self.projects.iter().position(|project| {
@@ -115,6 +123,7 @@ impl Placer {
 
     fn needs(&self, users: &Users<'_>) -> Needs {
         let mut rules = combined(users.iter().filter_map(|(name, _)| self.rules.get(*name)));
+        rules.lacking_files.extend(users.iter().flat_map(|(_, draft)| self.lacking_files(draft)));
         // Whichever of two services is placed second honours their rule.
         let names_user = |list: &[Name]| users.iter().any(|(name, _)| list.contains(name));
         for (other, theirs) in &self.rules {
@@ -260,9 +269,14 @@ impl Placer {
         let master = self.masters.get(&volume);
         let master = self.hosts.iter().find(|it| Some(&it.store()) == master);
         let changed = users.iter().find(|(name, _)| self.changed.contains(*name));
+        // A new mount is no change of the rules.
+        let lacks_files = |draft| {
+            master.is_some_and(|host| self.lacking_files(draft).contains_key(&host.store()))
+        };
+        let changed = changed.or_else(|| users.iter().find(|(_, draft)| lacks_files(draft)));
         let (Some(master), Some((_, service))) = (master, changed) else { return Ok(None) };
         let (name, what) = (&service.name, format!("service {}", service.name));
-        let Err(refusal) = master.meets(&needs.rules) else {
+        let Err(refusal) = master.can_run(&needs.rules) else {
             master.fits(needs.rules.reserves).map_err(|refusal| {
                 ApiError::new(
                     ErrorCode::CannotPlace,
@@ -291,6 +305,12 @@ impl Placer {
         (id, instances): (ServiceId, u16),
     ) -> Result<(), ApiError> {
         let mut needs = self.needs(&[(&draft.name, draft)]);
+        let rules = &needs.rules;
+        let able =
+            || self.hosts.iter().filter(|host| host.candidate.docker && !host.candidate.witness);
+        if !rules.lacking_files.is_empty() && able().all(|host| host.can_run(rules).is_err()) {
+            return Err(no_place(&format!("service {}", draft.name), &self.hosts, &needs));
+        }
         if needs.rules.is_empty() || !self.changed.contains(&draft.name) {
             return Ok(());
         }
@@ -333,6 +353,8 @@ fn no_place(what: &str, hosts: &[Host], needs: &Needs) -> ApiError {
     {
         "the service is a container, and Docker is not responding on any node: install Docker, \
          or specify its socket with flocker up --docker"
+    } else if full().any(|host| matches!(host.can_run(&needs.rules), Err(Refusal::NoFiles(_)))) {
+        "another node has files in that host path: copy them, or let the service run on that node"
     } else {
         "change 'deploy' in the file, or the nodes' labels or availability: flocker node ls -o \
          wide"

@@ -169,6 +169,7 @@ pub fn resolve_after(
     resolver.record_endpoints(&deployment)?;
     let orphans = resolver.orphans(&deployment)?;
     let planned = resolver.planned_mounts(&deployment);
+    resolver.check_respelt(&planned)?;
     let mounts = resolver.compare_mounts(&planned, &orphans);
     let history = resolver.next_history(planned);
     let log_advice = resolver.log_advice(&deployment, images);

@@ -8,6 +8,8 @@ use crate::agent::tests::command_line::advice;
 use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::api::{Attention, Operations as _};
 
+mod read_only;
+
 const PHOTOS: &str = "/mnt/photos";
 const ALBUM: &str = "
 services:

@@ -216,3 +216,70 @@ volumes: {v: {x-flocker: {log-directory: ./pg/wal/}}, w: {}}
     assert!(refusal("./pg/wal/", "wal, storage: dir").contains("not in a pool"));
     assert!(refusal("w: {}", "w: {x-flocker: {log-directory: wal}}").contains("only one volume"));
 }
+
+/// Loads one service with these mounts. `ROOT` has the project `My_Shop`, and `alias`, which is a link to it.
+fn spelt(mounts: &str) -> Project {
+    let files = [("data/row", ""), ("conf/site", ""), ("../outside/film", "")];
+    let loaded = load_with(&files, |options| {
+        let directory = options.directory.clone();
+        let root = directory.parent().expect("a parent");
+        std::os::unix::fs::symlink(&directory, root.join("alias")).expect("links");
+        std::os::unix::fs::symlink("data", directory.join("link")).expect("links");
+        for (name, path) in [("HOME", root), ("ROOT", root), ("PWD", &directory)] {
+            options.environment.insert(name.to_owned(), path.display().to_string());
+        }
+        let text = format!(
+            "x-flocker: {{shared-paths: ['${{PWD}}/nas']}}\nservices: {{a: {{image: a, volumes: [{mounts}]}}}}"
+        );
+        flocker_base::durable::write_plain(&directory.join("compose.yaml"), text.as_bytes(), 0o600)
+            .expect("writes");
+    });
+    loaded.expect(mounts).0
+}
+
+#[test]
+fn a_path_in_the_project_is_the_same_however_it_is_spelt() {
+    for top in
+        ["${PWD}", "${PWD}/x/..", "~/My_Shop", "../My_Shop", "${ROOT}/alias", "../alias", "~/alias"]
+    {
+        let project =
+            spelt(&format!("'{top}/data:/data', '{top}/new/:/new', '{top}/conf/site:/site:ro'"));
+        assert_eq!(mounts(&project, "a"), ["local-data:/data", "local-new:/new"], "{top}");
+        let options = service(&project, "a").engine.options();
+        assert!(!options.pinned && !options.host_config.contains_key("Binds"), "{top}");
+        let [site] = &project.storage.files[..] else {
+            panic!("{top}: {:?}", project.storage.files)
+        };
+        let Origin::Path(path) = &site.files.origin else { panic!("{top}: {site:?}") };
+        assert!(path.to_string_lossy().ends_with("/My_Shop/conf/site"), "{top}: {path:?}");
+    }
+}
+
+#[test]
+fn two_names_of_one_directory_are_one_volume() {
+    let project = spelt("'./link:/a', './data:/b', '${PWD}/link/new:/c:ro'");
+    assert_eq!(mounts(&project, "a"), ["local-data:/a", "local-data:/b", "local-data/new:/c:ro"]);
+    let respelt = json!(project.storage.respelt);
+    assert_eq!((&respelt["a"]["/a"], &respelt["a"]["/b"]), (&json!("link"), &json!(null)));
+    // A link that is the only name keeps its volume when it is pointed elsewhere.
+    assert_eq!(mounts(&spelt("'./link:/a'"), "a"), ["local-link:/a"]);
+}
+
+#[test]
+fn a_path_that_a_copy_cannot_stand_for_stays_on_the_node() {
+    for mount in [
+        "${ROOT}/outside:/a",
+        "${PWD}/../outside:/a:ro",
+        "${PWD}/missing:/a:ro",
+        "${PWD}/app.sock:/a",
+        "${PWD}/data:/a:rshared",
+        "${PWD}/nas/films:/a",
+    ] {
+        let project = spelt(&format!("'{mount}'"));
+        assert!(
+            service(&project, "a").engine.options().host_config.contains_key("Binds"),
+            "{mount}"
+        );
+        assert!(project.storage.respelt.is_empty(), "{mount}");
+    }
+}

@@ -7,11 +7,12 @@ use flocker_base::Name;
 use flocker_manifest::Deployment;
 use flocker_model::{ContainerOptions, ProjectSpec, ServiceSpec, VolumePart};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::history::History;
 use super::{Mesh, Resolver, unit};
-use crate::model::Decode as _;
+use crate::model::{Decode as _, binds};
+
+mod respelt;
 
 /// What a service mounts for its data, by the path in its container.
 pub type Mounts = BTreeMap<String, Place>;
@@ -72,12 +73,9 @@ fn mounts(
     volume: Option<(&Name, &str)>,
     options: &ContainerOptions,
 ) -> Mounts {
-    let binds = options.host_config.get("Binds").and_then(Value::as_array).into_iter().flatten();
-    let writable = binds.filter(|_| options.writes_outside()).filter_map(|bind| {
-        let mut parts = bind.as_str()?.split(':');
-        let (source, target) = (parts.next()?, parts.next()?);
-        parts.next()?.starts_with("rw").then(|| (target.to_owned(), Place::Host(source.to_owned())))
-    });
+    let writable = binds(options).filter(|bind| bind.is_writable && options.writes_outside());
+    let writable =
+        writable.map(|bind| (bind.target.to_owned(), Place::Host(bind.source.to_owned())));
     let mut all: Mounts = writable.collect();
     let Some((volume, path)) = volume else { return all };
     let whole = VolumePart::default();

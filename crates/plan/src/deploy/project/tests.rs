@@ -17,6 +17,7 @@ mod groups;
 mod guesses;
 mod network;
 mod output;
+mod respelt;
 mod shared;
 
 #[derive(Default)]

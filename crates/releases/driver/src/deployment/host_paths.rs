@@ -13,12 +13,14 @@ use flocker_agent::rpc::AddedRequest;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::sync::locked;
 use flocker_base::{Name, StoreId, VolumeId};
-use flocker_gossip::model::{Failover, VolumeSpec};
-use flocker_manifest::Deployment;
+use flocker_gossip::model::{Failover, ProjectSpec, VolumeSpec};
+use flocker_manifest::project::Project;
+use flocker_manifest::{Deployment, ServiceDraft};
 use flocker_moves::migration::relocate::move_idle;
 use flocker_placement::eligibility::{Host, combined};
-use flocker_placement::host_paths::Survey;
-use flocker_plan::model::host_paths_of;
+use flocker_placement::host_paths::{Content, Survey};
+use flocker_plan::deploy::project::mounts::{self, MountChange};
+use flocker_plan::model::{Decode, host_paths_of};
 
 use super::rules::Rules;
 use crate::context::ReleaseContext;
@@ -36,7 +38,10 @@ pub enum Scope {
 
 /// Records what the nodes have in a deployment's host paths.
 pub async fn inspect(cx: &ReleaseContext, deployment: &Deployment, scope: Scope) {
-    let paths = host_paths_of(deployment.services.iter().map(|draft| draft.engine.options()));
+    let all = || deployment.services.iter().map(|draft| draft.engine.options());
+    let read_only = all().flat_map(Decode::read_only_paths);
+    let paths: BTreeSet<String> = read_only.chain(host_paths_of(all())).collect();
+    let paths = Vec::from_iter(paths);
     let Some(first) = paths.first() else { return };
     let nodes = if scope == Scope::ThisNode { Vec::new() } else { candidates(cx) };
     let mut found = survey(cx, &paths, &nodes, ASK_TIMEOUT).await;
@@ -102,7 +107,60 @@ pub(super) fn check(
             pin.check_volume(cx, volume, &mut pins)?;
         }
     }
+    pins.notes.extend(unread_paths(&known(cx), deployment));
     Ok(pins)
+}
+
+/// A note on each read-only path in which no node that has answered has files.
+fn unread_paths(found: &Survey, deployment: &Deployment) -> Vec<String> {
+    let is_empty = |path: &String| {
+        found
+            .0
+            .get(path)
+            .is_some_and(|nodes| nodes.values().all(|content| *content != Content::Files))
+    };
+    let of_service = |draft: &ServiceDraft| {
+        let mut paths = draft.engine.options().read_only_paths();
+        paths.retain(is_empty);
+        (!paths.is_empty()).then(|| {
+            format!(
+                "no live node has files in {}, which service {} reads",
+                paths.join(", "),
+                draft.name
+            )
+        })
+    };
+    deployment.services.iter().filter_map(of_service).collect()
+}
+
+/// Refuses a new, empty volume for an absolute path in the project's directory, if a node has files at that path.
+pub(super) async fn require_nothing_hidden(
+    cx: &Context,
+    project: &Project,
+    record: &ProjectSpec,
+    changes: &[MountChange],
+) -> Result<(), ApiError> {
+    let written = |change: &MountChange| {
+        change.after.as_ref().filter(|(_, content)| *content == mounts::Content::Empty)?;
+        let (key, _) = record.services.iter().find(|(_, name)| **name == change.service)?;
+        let path = project.storage.respelt.get(key)?.get(&change.target)?;
+        path.starts_with('/').then(|| path.clone())
+    };
+    let paths: Vec<String> = changes.iter().filter_map(written).collect();
+    let found = survey(cx, &paths, &candidates(cx), ASK_TIMEOUT).await;
+    for (path, nodes) in &found.0 {
+        if let Some((node, _)) = nodes.iter().find(|(_, content)| **content == Content::Files) {
+            let node = cx.name_of(*node);
+            let text = format!(
+                "{path} is in the project's directory, and has no files on this machine, but has some on node {node}"
+            );
+            return Err(ApiError::new(ErrorCode::BadManifest, text).hint(format!(
+                "to fill a replicated volume with them, deploy on {node}; to use them in place, mount \
+                 a volume with 'driver_opts: {{type: none, o: bind, device: {path}}}'"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The host paths of one volume's services.

@@ -345,6 +345,10 @@ async fn deploy_with(
     let Resolution { resolved, mut history, mounts, .. } = setting.resolve(cx, request, images)?;
     let Resolved { record, mut deployment, orphans, mut warnings, mut notes } = resolved;
     let mounts = reported.unwrap_or(&mounts);
+    // A token with projects must not learn what the nodes have.
+    if origin.confinement.is_none() {
+        Box::pin(host_paths::require_nothing_hidden(cx, &request.project, &record, mounts)).await?;
+    }
     history.checkouts = kept.checkouts;
     history.carry_over(last.unwrap_or(&History::default()), &request.project, &record);
     warnings.extend(kept.warnings);

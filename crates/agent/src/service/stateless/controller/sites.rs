@@ -9,7 +9,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{Availability, PlacementRules, Resources, ServiceSpec};
 use flocker_placement::allocate::Candidate;
 use flocker_placement::instances::{self, Site};
-use flocker_records::local_data;
+use flocker_records::{host_paths, local_data};
 
 use crate::context::Context;
 use crate::context::colocation::Colocations;
@@ -38,7 +38,8 @@ pub(super) fn rules(view: &MapView) -> Rules {
     let exclusions =
         view.services().filter(|service| service.spec.volume.is_none()).filter_map(|service| {
             let constraints = exclusions(view, &service.spec);
-            let rules = PlacementRules { constraints, ..PlacementRules::default() };
+            let lacking_files = host_paths::lacking(view, &service.spec);
+            let rules = PlacementRules { constraints, lacking_files, ..PlacementRules::default() };
             (!rules.is_empty()).then_some((service.spec.id, rules, 0, None))
         });
     ruled(view).map(entry).chain(exclusions).collect()
@@ -97,6 +98,9 @@ pub(super) fn site(
         if follows
             || site.host.availability == Availability::Cordoned
             || rules.is_some_and(|it| site.host.meets(it).is_err())
+            || view
+                .service(&service)
+                .is_some_and(|listed| host_paths::lacking(view, &listed.spec).contains_key(&store))
         {
             let sum = sums.entry((service, definition)).or_default();
             *sum = sum.saturating_add(count);
