@@ -9,8 +9,8 @@
 //! durable in the one commit that a snapshot costs. A stream is obeyed by this process, command by
 //! command and beneath the volume's own subvolume (`apply`); the program `btrfs` is not used.
 //!
-//! Limits, plainly: a subvolume that a service makes within its volume is not part of a snapshot, and stays
-//! behind when the service goes (`inner`); preallocated space is not sent; where the
+//! Limits, plainly: a subvolume that a service makes within its volume is an ordinary directory
+//! in a snapshot (`nested`); preallocated space is not sent; where the
 //! file system keeps reading times (no `noatime`), reading a file counts as a change.
 //!
 //! One process at a time owns the folder, by a lock on it.
@@ -382,7 +382,7 @@ impl Backend for BtrfsBackend {
     }
 
     fn not_replicated(&self) -> &'static [&'static str] {
-        &["preallocated space", "nested subvolumes"]
+        &["preallocated space"]
     }
 
     fn limit(&self, volume: VolumeId, bytes: Option<u64>) -> Result<()> {

@@ -27,10 +27,21 @@ const fn loss(name: &'static str, inject: super::Inject) -> Fault {
 }
 
 pub(crate) const LOST_VOLUME: Fault =
-    loss("lost volume", |machine| lose(machine, MemoryBackend::lose_volume));
+    loss("lost volume", |machine| lose(machine, |_| true, MemoryBackend::lose_volume));
 
-pub(crate) const ALL: [Fault; 6] = [
-    loss("lost live directory", |machine| lose(machine, MemoryBackend::lose_live_directory)),
+pub(crate) const ALL: [Fault; 7] = [
+    loss("lost live directory", |machine| {
+        lose(machine, |_| true, MemoryBackend::lose_live_directory)
+    }),
+    loss("lost log", |machine| {
+        let is_split = |volume| {
+            machine
+                .storage
+                .iter()
+                .any(|backend| matches!(backend.log_directory(volume), Ok(Some(_))))
+        };
+        lose(machine, is_split, MemoryBackend::lose_log)
+    }),
     LOST_VOLUME,
     loss("lost pool", |machine| replace_storage(machine, Default::default())),
     loss("older pool", |machine| {
@@ -61,9 +72,16 @@ pub(crate) fn remember_storage() {
 }
 
 /// Deletes something of a volume in use, in the storage that has its live data. Its services crash.
-fn lose(machine: &'static Machine, delete: fn(&MemoryBackend, VolumeId)) -> Box<dyn FnOnce()> {
+fn lose(
+    machine: &'static Machine,
+    can_lose: impl Fn(VolumeId) -> bool,
+    delete: fn(&MemoryBackend, VolumeId),
+) -> Box<dyn FnOnce()> {
     let mut containers = machine.containers();
-    let writers = containers.running.values().filter(|own| own.service.volume().is_some());
+    let writers = containers
+        .running
+        .values()
+        .filter(|own| own.service.volume().is_some() && can_lose(own.launch.volume));
     if let Some((volume, folder)) =
         try_pick(writers.map(|own| (own.launch.volume, own.launch.folder.clone())))
     {

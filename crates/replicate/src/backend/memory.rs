@@ -157,6 +157,7 @@ impl Backend for MemoryBackend {
             if head.epoch > epoch {
                 return Err(BackendError::StaleEpoch { volume, epoch, newest: head.epoch });
             }
+            self.require_log(volume, memory)?;
             let tree = self.capture(volume)?;
             if newest.is_some_and(|kept| kept.tree == tree && head.epoch == epoch) {
                 return Ok(None);
@@ -343,17 +344,22 @@ impl Backend for MemoryBackend {
     fn check_presence(&self, volume: VolumeId) -> Result<Option<Head>> {
         self.with(volume, |memory| match self.folder(volume) {
             live if !live.exists() => Err(crate::fs::remains::lost(&live, "it is missing")),
-            _ => Ok(memory.line.last().map(|kept| kept.info.head)),
+            _ => self
+                .require_log(volume, memory)
+                .map(|()| memory.line.last().map(|kept| kept.info.head)),
         })
     }
 
-    fn reset_lost_live(&self, volume: VolumeId, _keep: &Keep) -> Result<()> {
+    fn reset_lost_live(&self, volume: VolumeId, keep: &Keep) -> Result<()> {
         self.with(volume, |memory| {
             let live = self.folder(volume);
-            if live.exists() {
+            if !live.exists() {
+                fs::create_dir(&live).map_err(|e| BackendError::io("create", live, e))?;
+            } else if self.require_log(volume, memory).is_err() {
+                self.keep_tail(volume, memory, keep)?;
+            } else {
                 return Ok(());
             }
-            fs::create_dir(&live).map_err(|e| BackendError::io("create", live, e))?;
             memory.writable = false;
             memory.log = None;
             self.bring(volume, memory)

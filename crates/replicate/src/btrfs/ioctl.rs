@@ -204,6 +204,35 @@ pub(super) fn has_inner(file: impl AsFd) -> io::Result<bool> {
     }
 }
 
+/// A subvolume directly within another.
+pub(super) struct Child {
+    pub(super) id: u64,
+    /// The inode of the directory that has it.
+    pub(super) directory: u64,
+    pub(super) name: Vec<u8>,
+}
+
+/// Lists the subvolumes directly within the one that this file is in.
+pub(super) fn children(file: impl AsFd) -> io::Result<Vec<Child>> {
+    let id = info(&file)?.id;
+    let roots = raw::BTRFS_ROOT_TREE_OBJECTID.into();
+    let last = (id, raw::BTRFS_ROOT_REF_KEY, u64::MAX);
+    let mut next = Some((id, raw::BTRFS_ROOT_REF_KEY, 0));
+    let mut found = Vec::new();
+    while let Some(first) = next.filter(|first| *first <= last) {
+        next = search(&file, roots, first..=last, 0, &mut |item| {
+            // The directory in eight bytes, an index in eight, the length of the name in two, and the name.
+            if let (Some(directory), Some(name)) =
+                (item.content.first_chunk(), item.content.get(18..))
+            {
+                let directory = u64::from_le_bytes(*directory);
+                found.push(Child { id: item.offset, directory, name: name.to_vec() });
+            }
+        })?;
+    }
+    Ok(found)
+}
+
 /// Limits what a subvolume's files may take together, by its number; `None` lifts the limit. Has the
 /// file system keep accounts of that if it does not yet.
 pub(super) fn limit(file: impl AsFd, subvolume: u64, bytes: Option<u64>) -> io::Result<()> {

@@ -67,7 +67,7 @@ impl Volume {
         let mut guid = Guid::default();
         hasher.update(&found.uuid).update(&found.generation.to_le_bytes());
         hasher.update(&newest.guid).finalize_xof().fill(&mut guid);
-        let (files, bytes) = subvolume::count(&self.keep_as(&receiving, &guid)?)?;
+        let (files, bytes) = subvolume::count(&self.keep_with_nested(&receiving, &guid)?)?;
         let head = Head::new(newest.head.epoch, newest.head.seq.0 + 1);
         let parent = Some(newest.guid);
         let kept = SnapshotInfo { head, guid, parent, files, bytes, ..newest.clone() };

@@ -10,6 +10,7 @@
 //! Invariants:
 //! - The live subvolume has files at the log's path only while they are current.
 //! - The outside copy is mounted only while the record says that it is the current one.
+//! - A copy that is older than the log was is neither mounted nor mirrored (`age`).
 //! - It is deleted only when the record says that it is not. A copy that no record names is never deleted.
 
 use std::ffi::OsStr;
@@ -33,8 +34,12 @@ use crate::fs::scan::{self, Seen, SeenKind};
 use crate::fs::{page_cache, path, reserve, writers};
 use crate::model::short_guid;
 
+mod age;
 mod capture;
 mod placeholder;
+
+pub(super) use age::Watch;
+pub(super) use capture::reveal;
 
 /// A service waits while its log is copied.
 const MAX_GIB: u64 = 2;
@@ -210,13 +215,13 @@ impl Volume {
     /// Call [`Self::finish_join`] after the commit.
     pub(super) fn release_log(&self, record: &mut Record) -> Result<()> {
         let Some(split) = record.split().cloned() else { return Ok(()) };
-        if let Some(log) = self.find_log(&split)? {
+        if let Ok(log) = self.find_log(&split)? {
             require_unused(&log.outside)?;
             record.log = Some(Split { is_outside: false, ..split });
         } else {
             tracing::error!(
                 volume = %self.id, log = %self.logs.join(&split.id).display(),
-                "the volume's log is missing: its other files are kept as a branch"
+                "the volume's log is lost: its other files are kept as a branch"
             );
             self.unmount_log(&split)?;
             subvolume::destroy(&self.path(STAGED))?;

@@ -1,4 +1,4 @@
-//! Notices that a volume's live subvolume or its newest snapshot is gone.
+//! Notices that a volume's live subvolume, its split log or its newest snapshot is gone.
 
 use std::path::Path;
 
@@ -13,11 +13,14 @@ use crate::model::Keep;
 
 impl Volume {
     pub(super) fn check_presence(&self) -> Result<Option<Head>> {
-        // A rollback or a demotion replaces the subvolume while it holds the work lock.
-        if self.lost_live()?.is_some() {
+        // A rollback or a demotion replaces the subvolume, and a join removes the log, while it holds the work lock.
+        if !matches!((self.lost_live()?, self.lost_log()), (None, Ok(None))) {
             let _work = self.work();
             if let Some(reason) = self.lost_live()? {
                 return Err(lost(&self.path("live"), reason));
+            }
+            if let Some(loss) = self.lost_log()? {
+                return Err(loss);
             }
         }
         let record = self.record();
@@ -48,11 +51,13 @@ impl Volume {
         )
     }
 
-    /// A log that was split off stays where it is, and is reported as one that no record names.
+    /// If only the log is lost, the other files become a branch. What is left of a log stays where it is, and is reported as one that no record names.
     pub(super) fn reset_lost_live(&self, backend: &Path, keep: &Keep) -> Result<()> {
         let mut work = self.work();
         if self.lost_live()?.is_none() {
-            return Ok(());
+            let is_log_lost = self.lost_log()?.is_some();
+            drop(work);
+            return if is_log_lost { self.demote(keep).map(drop) } else { Ok(()) };
         }
         let live = self.path("live");
         if subvolume::exists(&live)? && std::fs::remove_dir(&live).is_err() {

@@ -89,20 +89,17 @@ impl Volume {
         if let Some(left) = nested::left(self.folder())?.first() {
             return Ok(Some(format!("subvolumes that its service created in {}", left.display())));
         }
-        if let Live::Writable { base } = record.live {
-            if self.was_written_since(&mut work, base.as_ref())? {
-                return Ok(Some("data written since its latest snapshot".to_owned()));
-            }
-            if subvolume::has_inner(&self.path("live"))? {
-                return Ok(Some("subvolumes that its service created".to_owned()));
-            }
+        if let Live::Writable { base } = record.live
+            && self.was_written_since(&mut work, base.as_ref())?
+        {
+            return Ok(Some("data written since its latest snapshot".to_owned()));
         }
         Ok(None)
     }
 
     /// Whether the live folder holds anything beyond this snapshot, or anything at all.
     pub(super) fn was_written_since(&self, work: &mut Work, base: Option<&Guid>) -> Result<bool> {
-        if !self.catch_up_log(work)? {
+        if !self.catch_up_log(work)? || self.nested_may_have_changed(work, base)? {
             return Ok(true);
         }
         let live = self.path("live");

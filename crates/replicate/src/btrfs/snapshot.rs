@@ -14,11 +14,15 @@ use std::{io, thread};
 use flocker_base::{Epoch, Head, WallTime};
 
 use super::record::{Entry, Live, Record};
-use super::volume::{Volume, Work};
+use super::volume::{STAGED, Volume, Work};
 use super::{ioctl, subvolume};
 use crate::error::{BackendError, Result};
 use crate::hooks::{Frozen, Quiesce};
 use crate::model::{BranchInfo, Guid, Keep, SnapshotInfo};
+
+mod staging;
+
+use staging::Stage;
 
 /// Files that may be counted anew for each second since the last snapshot: so that counting never
 /// takes more than a small part of one core. A volume of fewer files is always counted.
@@ -54,8 +58,8 @@ impl Volume {
         };
         let entry = Entry { snapshot: info.clone(), local: true, skipped: Vec::new() };
         record.announce(self.folder(), &entry)?;
-        let path = match self.keep_live(&mut work, &guid, quiesce) {
-            Ok(path) => path,
+        let (path, stage) = match self.keep_live(&mut work, &guid, quiesce) {
+            Ok(taken) => taken,
             Err(error) => {
                 record.withdraw(self.folder())?;
                 return Err(error);
@@ -66,15 +70,24 @@ impl Volume {
         if let Some(newest) =
             newest.as_ref().filter(|newest| newest.head.epoch == epoch && after.is_none())
             && !self.differs(&mut work, &newest.guid, &path)?
+            && !stage
+                .as_ref()
+                .map_or(Ok(false), |stage| stage.parts.differ(&work.nested, &newest.guid))?
         {
+            if let Some(stage) = &stage {
+                work.nested = stage.parts.captured_in(newest.guid);
+            }
             record.withdraw(self.folder())?;
             subvolume::destroy(&path)?;
             return Ok(None);
         }
         let taken_in = subvolume::info(&path)?.made_in;
-        if let Some(split) = record.split()
-            && let Err(error) = self.complete(split, &path, &guid)
-        {
+        let completed = match &stage {
+            Some(stage) => self.complete(&mut work, stage, &guid).map(drop),
+            // One is left if the last nested subvolume has been removed.
+            None => subvolume::destroy(&self.path(STAGED)),
+        };
+        if let Err(error) = completed {
             record.withdraw(self.folder())?;
             return Err(error);
         }
@@ -91,11 +104,27 @@ impl Volume {
         Ok(Some(info))
     }
 
-    /// The snapshot of a split volume is only staged.
-    fn keep_live(&self, work: &mut Work, guid: &Guid, quiesce: &dyn Quiesce) -> Result<PathBuf> {
-        if let Some(split) = self.record().split() {
-            return self.stage(work, split, quiesce);
+    /// Returns the path of a snapshot of the live subvolume, and its stage if it is not complete yet.
+    fn keep_live(
+        &self,
+        work: &mut Work,
+        guid: &Guid,
+        quiesce: &dyn Quiesce,
+    ) -> Result<(PathBuf, Option<Stage>)> {
+        if self.needs_staging()? {
+            let stage = self.stage(work, quiesce)?;
+            return Ok((stage.path.clone(), Some(stage)));
         }
+        let path = self.keep_plain(guid, quiesce)?;
+        if self.needs_staging()? {
+            subvolume::destroy(&path)?;
+            let why = io::Error::other("a subvolume was created in it meanwhile");
+            return Err(BackendError::io("take a snapshot of", self.path("live"), why));
+        }
+        Ok((path, None))
+    }
+
+    fn keep_plain(&self, guid: &Guid, quiesce: &dyn Quiesce) -> Result<PathBuf> {
         let live = self.path("live");
         if !quiesce.needs_one_instant() && !quiesce.is_coordinated() {
             return self.keep_as(&live, guid);
@@ -115,7 +144,10 @@ impl Volume {
     pub(super) fn may_have_changed(&self) -> bool {
         // Whoever works on it knows better.
         let Some(mut work) = self.try_work() else { return true };
-        if self.log_may_have_changed(&mut work) {
+        let newest = self.record().newest().map(|info| info.guid);
+        if self.log_may_have_changed(&mut work)
+            || self.nested_may_have_changed(&work, newest.as_ref()).unwrap_or(true)
+        {
             return true;
         }
         let live = self.path("live");

@@ -108,9 +108,13 @@ pub(super) fn info(path: &Path) -> Result<ioctl::Info> {
 /// The same, with all that has been written to its files up to now. Costs the file system no commit, and others
 /// nothing.
 pub(super) fn info_by_now(path: &Path) -> Result<ioctl::Info> {
-    let file = File::open(path).map_err(failed("open", path))?;
+    info_of_nested_by_now(&File::open(path).map_err(failed("open", path))?, path)
+}
+
+/// The same for an open subvolume that is the one at this path, or is nested in it.
+pub(super) fn info_of_nested_by_now(file: &File, path: &Path) -> Result<ioctl::Info> {
     place(path)
-        .and_then(|(folder, name)| ioctl::write_out(&file, folder, name))
+        .and_then(|(folder, name)| ioctl::write_out(file, folder, name))
         .map_err(failed("flush", path))?;
     ioctl::info(file).map_err(failed("inspect the subvolume", path))
 }

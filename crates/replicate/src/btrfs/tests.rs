@@ -21,6 +21,7 @@ mod flags;
 mod hostile;
 mod log;
 mod lost;
+mod nested;
 mod reservation;
 mod trees;
 
@@ -465,55 +466,6 @@ fn subvolumes_made_by_a_service_do_not_keep_a_volume_from_going() {
     master.take(1).expect("snapshot");
     master.backend.destroy(V, &crate::Destroy::Everything).expect("destroy");
     assert!(!master.volume().exists());
-}
-
-#[test]
-fn subvolumes_made_by_a_service_stay_when_it_goes() {
-    let disk = Disk::new(256);
-    let ((master, live), replica) = (Node::master(&disk, "master"), Node::new(&disk, "replica"));
-    let make = |number: u8| {
-        super::subvolume::create(&live.join("own")).expect("create");
-        fs::write(live.join("own/a"), [number]).expect("write");
-    };
-    let left = || {
-        let mut left = super::nested::left(&master.volume()).expect("left");
-        left.sort();
-        left.iter().map(|folder| read(folder, "own/a")[0]).collect::<Vec<u8>>()
-    };
-    let again = || {
-        let live = master.backend.promote(V).expect("promote");
-        // An empty folder stands for it in a snapshot.
-        fs::remove_dir(live.join("own")).expect("empty");
-    };
-    make(1);
-    master.take(1).expect("snapshot");
-    assert_eq!(master.backend.trouble().expect("trouble"), None);
-    assert_eq!(master.backend.demote(V, &keep(2)).expect("demote"), None, "all is held");
-    assert_eq!(left(), [1]);
-    again();
-    make(2);
-    master.backend.demote(V, &keep(3)).expect("demote").expect("a tail");
-    assert_eq!(left(), [1, 2]);
-    again();
-    make(3);
-    master.take(4).expect("snapshot");
-    master.backend.rollback(V, [1; 16], [5; 16], &keep(6)).expect("roll back");
-    assert_eq!(left(), [1, 2, 3]);
-    let trouble = master.backend.trouble().expect("trouble").expect("someone has to look");
-    assert!(trouble.contains(&master.volume().join("left-").display().to_string()), "{trouble}");
-    let (header, bytes) = master.stream(None);
-    replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
-    for branch in master.backend.branches(V).expect("branches") {
-        master.backend.drop_branch(V, &branch.name).expect("drop");
-    }
-    master.backend.demote(V, &keep(7)).expect("demote");
-    let elsewhere = crate::Destroy::OnlyIfHeldElsewhere(vec![[5; 16]]);
-    let refused = master.backend.destroy(V, &elsewhere);
-    assert!(matches!(refused, Err(BackendError::Unique { .. })), "{refused:?}");
-    for folder in super::nested::left(&master.volume()).expect("left") {
-        fs::remove_dir_all(folder).expect("a person needs no more than this");
-    }
-    master.backend.destroy(V, &elsewhere).expect("all is held elsewhere");
 }
 
 #[test]

@@ -6,10 +6,11 @@
 //!   <volume>/snapshots/<guid>   read-only subvolumes
 //!   <volume>/live               what a service sees; there is none while the volume stands
 //!   <volume>/receiving          writable, equal to the newest snapshot: the next stream goes here
-//!   <volume>/staged             between `live` and the newest snapshot of a split volume (log.rs)
+//!   <volume>/staged             between `live` and the newest snapshot (snapshot/staging.rs)
+//!   <volume>/log-age            what a split log is known to have had (log/age.rs)
 //!   <volume>/kept-*, offer      a part of a long stream, for after a restart (kept.rs)
 //!   <volume>/taking             there while a stream is led into `receiving` (by_hand.rs)
-//!   <volume>/left-*             once live, with subvolumes of a service's own in them (inner.rs)
+//!   <volume>/left-*             once live, and kept by an earlier release for its nested subvolumes (nested.rs)
 //! ```
 //!
 //! The record is replaced only with the work lock held. A subvolume is removed only after the record
@@ -46,6 +47,7 @@ pub(super) struct Volume {
     pub(super) logs: PathBuf,
     /// Held while the log is mounted or unmounted.
     pub(super) mounting: Mutex<()>,
+    pub(super) log_watch: log::Watch,
     /// The subvolumes in which this process staged snapshots.
     pub(super) stages: Mutex<HashMap<Guid, ioctl::Info>>,
 }
@@ -57,6 +59,7 @@ pub(super) struct Work {
     pub(super) calm: u64,
     /// What the live subvolume has of a log that is split off.
     pub(super) mirror: Mirror,
+    pub(super) nested: nested::Captured,
 }
 
 impl Volume {
@@ -105,6 +108,7 @@ impl Volume {
             incoming: Mutex::new(None),
             logs,
             mounting: Mutex::default(),
+            log_watch: log::Watch::default(),
             stages: Mutex::default(),
         };
         volume.tidy()?;

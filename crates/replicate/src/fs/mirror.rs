@@ -17,6 +17,7 @@ use super::scan::{self, FileTime, Seen, SeenKind, Signature};
 use super::{failpoint, page_cache, writers};
 use crate::error::{BackendError, Result};
 
+pub(crate) mod clone;
 mod entry;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]

@@ -1,12 +1,14 @@
 //! The stat walk over a live folder: what is there, without reading any content.
 //!
 //! It never leaves the folder: every folder is opened beneath the root, no symbolic link is
-//! followed, and no other file system that is mounted inside is entered.
+//! followed, and no other file system that is mounted inside is entered. A nested btrfs subvolume is.
 
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, statat};
+use rustix::fs::{
+    AtFlags, Dir, FileType, Mode, OFlags, Stat, StatxAttributes, StatxFlags, fstat, statat, statx,
+};
 
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
@@ -101,8 +103,12 @@ pub(crate) fn walk(root: &Root) -> Result<Vec<Seen>> {
     let top = signature(&stat);
     let mut waiting = vec![Seen { path: Vec::new(), kind: SeenKind::Folder, signature: top }];
     let mut all = Vec::new();
+    let mut devices = vec![top.dev];
     while let Some(seen) = waiting.pop() {
-        if seen.kind == SeenKind::Folder && seen.signature.dev == top.dev {
+        if !devices.contains(&seen.signature.dev) && is_nested_subvolume(root, &seen) {
+            devices.push(seen.signature.dev);
+        }
+        if seen.kind == SeenKind::Folder && devices.contains(&seen.signature.dev) {
             let mut children = match list(root, &seen.path) {
                 Ok(children) => children,
                 // It went away, or became something else, since its own folder was listed: that
@@ -120,6 +126,17 @@ pub(crate) fn walk(root: &Root) -> Result<Vec<Seen>> {
         all.push(seen);
     }
     Ok(all)
+}
+
+/// Each subvolume has a device number of its own, although nothing is mounted there.
+fn is_nested_subvolume(root: &Root, seen: &Seen) -> bool {
+    const TOP_INODE: u64 = 256;
+    let is_mounted = || {
+        let found =
+            statx(root.folder(&seen.path).ok()?, "", AtFlags::EMPTY_PATH, StatxFlags::empty());
+        Some(found.ok()?.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    };
+    seen.kind == SeenKind::Folder && seen.signature.ino == TOP_INODE && is_mounted() != Some(true)
 }
 
 /// Clears the immutable and append-only flags of everything below the root, as far as possible.

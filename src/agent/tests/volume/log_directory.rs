@@ -122,3 +122,18 @@ async fn the_key_is_suggested_with_the_path_of_the_log() {
         assert_eq!(path.and_then(|(_, rest)| rest.strip_suffix("}'")), expected, "{file}");
     }
 }
+
+#[tokio::test]
+async fn a_master_that_loses_its_log_steps_aside() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(FILE).await;
+    write_log_and_restart(&cluster).await;
+    until_reported(&cluster, Some(("wal", true)), false).await;
+    tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+    let (master, instance) = cluster.running("db").await;
+    std::fs::remove_dir_all(cluster.mounts("db")["/data"].join("wal")).expect("removes");
+    let has_moved = async || (cluster.running("db").await.0.cx.me != master.cx.me).then_some(());
+    eventually("a replica takes over", has_moved).await;
+    let live = cluster.master_of(instance.volume).await.live(instance.volume).expect("is writable");
+    assert!(live.join("wal/segment").exists());
+}

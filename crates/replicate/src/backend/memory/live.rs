@@ -26,6 +26,13 @@ impl MemoryBackend {
         is_used
     }
 
+    /// Fails if the directory that counts as split off is gone.
+    pub(super) fn require_log(&self, volume: VolumeId, memory: &Memory) -> Result<()> {
+        let log = memory.log.as_ref().map(|log| self.folder(volume).join(log));
+        let missing = log.filter(|log| !log.exists());
+        missing.map_or(Ok(()), |log| Err(crate::fs::remains::lost(&log, "it is missing")))
+    }
+
     pub(super) fn bring(&self, volume: VolumeId, memory: &mut Memory) -> Result<()> {
         if memory.writable {
             return Ok(());

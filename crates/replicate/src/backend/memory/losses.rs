@@ -45,6 +45,14 @@ impl MemoryBackend {
         self.lose_live_directory(volume);
     }
 
+    /// Deletes a volume's log, if it is split off.
+    pub fn lose_log(&self, volume: VolumeId) {
+        if let Some(log) = locked(&self.volumes).get(&volume).and_then(|memory| memory.log.as_ref())
+        {
+            fs::remove_dir_all(self.folder(volume).join(log)).ok();
+        }
+    }
+
     /// Deletes a volume's live directory, if it has one. Its snapshots stay.
     pub fn lose_live_directory(&self, volume: VolumeId) {
         fs::remove_dir_all(self.folder(volume)).ok();

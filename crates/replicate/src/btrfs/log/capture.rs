@@ -1,27 +1,19 @@
-//! Snapshots of a split volume. They hold an ordinary directory, which the live subvolume never does.
-//!
-//! ```text
-//!   log ──mirror──► live ──snapshot──► staged ──put the mirror in place, snapshot──► snapshots/<guid>
-//!       └── writers are frozen ────┘
-//! ```
+//! Keeps the mirror of a split log up to date, for the snapshots that `snapshot::staging` takes. A log that is lost
+//! is never mirrored.
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
-
-use flocker_base::sync::locked;
+use std::path::Path;
 
 use super::placeholder::Place;
 use crate::btrfs::record::Split;
-use crate::btrfs::snapshot::once_created;
-use crate::btrfs::volume::{STAGED, Volume, Work};
+use crate::btrfs::volume::{Volume, Work};
 use crate::btrfs::{ioctl, subvolume};
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
 use crate::fs::mirror::{Freshness, Mirror, Target};
 use crate::fs::path::vanished;
-use crate::hooks::{Frozen, Quiesce, Still};
-use crate::model::Guid;
+use crate::fs::remains;
 
 /// The log is mirrored at most so often before the freeze, until a pass writes less than [`SHORT_PASS_BYTES`].
 const MAX_PASSES: usize = 3;
@@ -30,31 +22,68 @@ const SHORT_PASS_BYTES: u64 = 1024 * 1024;
 const MAX_FROZEN_BYTES: u64 = 256 << 20;
 
 /// Both copies of a log.
-pub(super) struct Log {
+pub(in crate::btrfs) struct Log {
     pub(super) outside: Root,
     mirror: Root,
 }
 
+impl Log {
+    /// See [`require_unchanged`].
+    pub(in crate::btrfs) fn require_mirrored(&self, work: &Work, is_stopped: bool) -> Result<()> {
+        require_unchanged(&work.mirror, &self.outside, is_stopped)
+    }
+}
+
+/// Why a split log cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Lost {
+    #[error("it is missing, or its place in the volume was changed by hand")]
+    Missing,
+    #[error("it was replaced while it was in use")]
+    Replaced,
+    #[error("it is not the log that was last written, but an older copy or another directory")]
+    Outdated,
+}
+
 impl Volume {
-    /// `None` if the log or its placeholder is gone.
-    pub(super) fn find_log(&self, split: &Split) -> Result<Option<Log>> {
+    pub(super) fn find_log(&self, split: &Split) -> Result<std::result::Result<Log, Lost>> {
         let path = self.logs.join(&split.id);
         let opened = Root::open(&path).and_then(|outside| {
-            Ok(Log { outside, mirror: Place::find(&self.path("live"), split)?.mirror()? })
+            let place = Place::find(&self.path("live"), split)?;
+            let is_replaced = place.shows_another(&outside)?;
+            Ok((Log { outside, mirror: place.mirror()? }, is_replaced))
         });
         match opened {
-            Err(error) if vanished(&error) => Ok(None),
-            other => other.map(Some).map_err(|error| BackendError::io("open the log", path, error)),
+            Err(error) if vanished(&error) => Ok(Err(Lost::Missing)),
+            Err(error) => Err(BackendError::io("open the log", path, error)),
+            Ok((_, true)) => Ok(Err(Lost::Replaced)),
+            Ok((log, _)) if self.is_log_current(split, &log.outside)? => Ok(Ok(log)),
+            Ok(_) => Ok(Err(Lost::Outdated)),
         }
     }
 
-    pub(super) fn open_log(&self, split: &Split) -> Result<Log> {
-        self.find_log(split)?.ok_or_else(|| {
-            let why = "it is missing, or its place in the volume was changed by hand: put it back, or \
-                       roll the volume back to a snapshot";
-            let error = io::Error::new(io::ErrorKind::NotFound, why);
+    pub(in crate::btrfs) fn open_log(&self, split: &Split) -> Result<Log> {
+        self.find_log(split)?.map_err(|lost| {
+            let error = io::Error::new(io::ErrorKind::NotFound, lost);
             BackendError::io("use the log directory", self.logs.join(&split.id), error)
         })
+    }
+
+    /// The error that says why the volume's log is lost, if it is.
+    pub(in crate::btrfs) fn lost_log(&self) -> Result<Option<BackendError>> {
+        let record = self.record();
+        let Some(split) = record.split() else { return Ok(None) };
+        let log = match self.find_log(split)? {
+            Ok(log) => log,
+            Err(lost) => {
+                return Ok(Some(remains::lost(&self.logs.join(&split.id), &lost.to_string())));
+            }
+        };
+        // A full pool must not stop the service.
+        if let Err(error) = self.save_log_age(&log.outside) {
+            tracing::debug!(volume = %self.id, %error, "cannot record the age of the log");
+        }
+        Ok(None)
     }
 
     /// See [`Self::beyond_limit`] for `raised`.
@@ -101,106 +130,52 @@ impl Volume {
         }
     }
 
-    /// Brings the mirror up to date, if there is one. Returns `false` if the log is missing.
+    /// Brings the mirror up to date, if there is one. Returns `false` if the log is lost.
     pub(in crate::btrfs) fn catch_up_log(&self, work: &mut Work) -> Result<bool> {
         let record = self.record();
         let Some(split) = record.split() else { return Ok(true) };
-        let Some(log) = self.find_log(split)? else { return Ok(false) };
+        let Ok(log) = self.find_log(split)? else { return Ok(false) };
         self.update_mirror(work, &log, None).map(|_written| true)
     }
 
-    /// Takes a writable snapshot whose mirror and other files are of one instant. Freezes exactly once.
-    pub(in crate::btrfs) fn stage(
-        &self,
-        work: &mut Work,
-        split: &Split,
-        quiesce: &dyn Quiesce,
-    ) -> Result<PathBuf> {
-        let log = self.open_log(split)?;
-        let live = self.path("live");
-        let snapshots = self.path("snapshots");
-        // The record does not name it, so one that is left behind is removed as a stray.
-        let staging = snapshots.join("staging");
-        subvolume::destroy(&staging)?;
-        // A log that grows without end must not fill the pools of all replicas.
-        let raised = self.record().limit_bytes.map(|limit| limit.saturating_mul(2));
+    /// Mirrors the log while its service runs, until little is left.
+    pub(in crate::btrfs) fn mirror_most(&self, work: &mut Work, log: &Log) -> Result<()> {
         for _ in 0..MAX_PASSES {
-            let written = self.update_mirror(work, &log, raised)?;
-            subvolume::info_by_now(&live)?;
+            let written = self.update_mirror(work, log, self.raised_limit())?;
+            subvolume::info_by_now(&self.path("live"))?;
             if written < SHORT_PASS_BYTES {
                 break;
             }
         }
-        let frozen = Frozen::new(quiesce);
-        let is_stopped = frozen.holds() || quiesce.is_idle();
-        if !quiesce.is_idle() {
+        Ok(())
+    }
+
+    /// Mirrors what is left while its service is frozen.
+    pub(in crate::btrfs) fn mirror_rest(
+        &self,
+        work: &mut Work,
+        log: &Log,
+        is_idle: bool,
+    ) -> Result<()> {
+        if !is_idle {
             require_short_freeze(&work.mirror, &log.outside)?;
         }
-        self.update_mirror(work, &log, raised)?;
-        // A freeze can fail or be cut short, and a writer can start during it. So the log itself is checked.
-        let verify = || {
-            let unchanged = require_unchanged(&work.mirror, &log.outside, is_stopped);
-            drop(frozen);
-            unchanged
-        };
-        let take = || subvolume::snapshot(&live, &staging, false);
-        let (taken, unchanged) = File::open(&snapshots)
-            .and_then(|directory| once_created(&directory, take, verify))
-            .map_err(|error| BackendError::io("watch", &snapshots, error))?;
-        taken.and(unchanged)?;
-        if quiesce.has_expired() {
-            return Err(BackendError::io("take a snapshot of", live, io::ErrorKind::TimedOut));
-        }
-        Ok(staging)
+        self.update_mirror(work, log, self.raised_limit()).map(drop)
     }
 
-    /// Makes a snapshot with an ordinary log directory from the result of [`Self::stage`].
-    pub(in crate::btrfs) fn complete(
-        &self,
-        split: &Split,
-        staging: &Path,
-        guid: &Guid,
-    ) -> Result<PathBuf> {
-        let staged = self.path(STAGED);
-        subvolume::destroy(&staged)?;
-        subvolume::rename(staging, &staged)?;
-        if self.record().limit_bytes.is_some() {
-            // It has inherited the limit, which it may exceed.
-            subvolume::limit(&staged, None)?;
-        }
-        let revealed = Place::find(&staged, split).and_then(|place| {
-            place.reveal()?;
-            if place.is_revealed()? { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
-        });
-        revealed.map_err(|error| BackendError::io("put back the log in", &staged, error))?;
-        let stage = subvolume::info(&staged)?;
-        let record = self.record();
-        let mut stages = locked(&self.stages);
-        stages.retain(|guid, _| record.anywhere(guid).is_ok());
-        stages.insert(*guid, stage);
-        drop(stages);
-        self.keep_as(&staged, guid)
+    /// A log that grows without end must not fill the pools of all replicas.
+    fn raised_limit(&self) -> Option<u64> {
+        self.record().limit_bytes.map(|limit| limit.saturating_mul(2))
     }
+}
 
-    /// Snapshots the live subvolume, to which nothing writes, for a branch. If its log is missing, the branch has the
-    /// placeholder.
-    pub(in crate::btrfs) fn keep_stopped(&self, work: &mut Work, guid: &Guid) -> Result<PathBuf> {
-        match self.record().split() {
-            Some(split) if self.catch_up_log(work)? => {
-                let staging = self.stage(work, split, &Still)?;
-                self.complete(split, &staging, guid)
-            }
-            _ => self.keep_as(&self.path("live"), guid),
-        }
-    }
-
-    /// Describes a snapshot as if it had been taken of the live subvolume directly, if this process staged it.
-    /// That lets a scan skip what two snapshots share.
-    pub(in crate::btrfs) fn origin(&self, guid: &Guid, snapshot: &File) -> io::Result<ioctl::Info> {
-        let info = ioctl::info(snapshot)?;
-        let stage = locked(&self.stages).get(guid).copied();
-        Ok(stage.filter(|stage| stage.uuid == info.parent).unwrap_or(info))
-    }
+/// Puts the mirror in the log's place, in a writable snapshot of the live subvolume.
+pub(in crate::btrfs) fn reveal(staged: &Path, split: &Split) -> Result<()> {
+    let revealed = Place::find(staged, split).and_then(|place| {
+        place.reveal()?;
+        if place.is_revealed()? { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    });
+    revealed.map_err(|error| BackendError::io("put back the log in", staged, error))
 }
 
 /// Fails if a running service would have to wait long for the mirror.

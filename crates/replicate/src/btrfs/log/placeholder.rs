@@ -146,6 +146,14 @@ impl<'a> Place<'a> {
         compare().unwrap_or(false)
     }
 
+    /// Whether a directory other than this one is mounted here. A service would write to that one.
+    pub(super) fn shows_another(&self, outside: &Root) -> io::Result<bool> {
+        let shown = fstat(self.parent.folder(self.name())?)?;
+        let outside = fstat(outside.folder(b"")?)?;
+        let is_mounted = shown.st_dev != fstat(self.parent.folder(b"")?)?.st_dev;
+        Ok(is_mounted && (shown.st_dev, shown.st_ino) != (outside.st_dev, outside.st_ino))
+    }
+
     pub(super) fn mount(&self, outside: &Path) -> io::Result<()> {
         self.unmount()?;
         let placeholder = self.parent.folder(self.name())?;

@@ -478,3 +478,104 @@ fn a_log_beyond_the_size_limit_is_replicated_and_then_counts() {
     machine.assert_joined();
     fs::write(machine.live.join("more"), vec![1; 1 << 20]).unwrap_err();
 }
+
+/// Copies the log as `cp -a` does, a minute before its last commit.
+fn copy_earlier(machine: &Machine) -> PathBuf {
+    let log = machine.outside().remove(0);
+    let copy = machine.logs.0.path().join("lost+found");
+    crate::fs::copy::archive(&log, &copy).unwrap();
+    let earlier = log.metadata().unwrap().modified().unwrap() - std::time::Duration::from_secs(60);
+    for path in [copy.join("1"), copy.clone()] {
+        File::open(path).unwrap().set_modified(earlier).unwrap();
+    }
+    copy
+}
+
+fn assert_lost(machine: &Machine) {
+    let found = machine.node.backend.check_presence(V);
+    assert!(matches!(found, Err(BackendError::Damaged { .. })), "{found:?}");
+    machine.snapshot(9, &Still).unwrap_err();
+}
+
+#[test]
+fn a_missing_log_is_a_loss_until_it_is_back_or_given_up() {
+    let machine = Machine::already_split();
+    let Machine { node, live, .. } = &machine;
+    let outside = machine.outside().remove(0);
+    let aside = outside.with_file_name("aside");
+    fs::rename(&outside, &aside).unwrap();
+    assert_lost(&machine);
+    fs::rename(&aside, &outside).unwrap();
+    node.backend.check_presence(V).unwrap();
+    node.backend.reset_lost_live(V, &keep(2)).unwrap();
+    assert!(node.backend.branches(V).unwrap().is_empty());
+
+    fs::write(live.join("db/table"), "newer rows").unwrap();
+    fs::remove_dir_all(&outside).unwrap();
+    node.backend.reset_lost_live(V, &keep(3)).unwrap();
+    node.backend.promote(V).unwrap();
+    node.backend.check_presence(V).unwrap();
+    assert_same(live, &snapshot(node, 1));
+    assert_eq!(read(&snapshot(node, 3), "db/table"), b"newer rows");
+}
+
+#[test]
+fn an_older_copy_of_the_log_is_neither_used_nor_deleted() {
+    for crash in [std::convert::identity, Machine::restart, Machine::cut_power] {
+        for is_in_place in [true, false] {
+            let machine = Machine::already_split();
+            let log = machine.outside().remove(0);
+            let copy = copy_earlier(&machine);
+            machine.commit("second");
+            machine.node.backend.check_presence(V).unwrap();
+            machine.node.take(2).unwrap();
+            let machine = crash(machine);
+            if !is_in_place {
+                fs::remove_dir_all(&log).unwrap();
+            }
+            crate::fs::copy::archive(&copy, &log).unwrap();
+            assert_lost(&machine);
+            let backend = &machine.node.backend;
+            backend.reset_lost_live(V, &keep(3)).unwrap();
+            assert_eq!(committed(&backend.promote(V).unwrap()).unwrap(), "second");
+            assert_eq!(read(&log, "1"), b"first");
+            assert!(backend.trouble().unwrap().unwrap().contains("belongs to no volume"));
+        }
+    }
+}
+
+#[test]
+fn a_further_commit_does_not_make_an_older_log_current() {
+    let machine = Machine::already_split();
+    let log = machine.outside().remove(0);
+    crate::fs::copy::archive(&copy_earlier(&machine), &log).unwrap();
+    assert_lost(&machine);
+    machine.commit("on the older log");
+    assert_lost(&machine);
+}
+
+#[test]
+fn a_faithful_copy_of_the_log_is_used_unless_the_original_is_still_mounted() {
+    let machine = Machine::already_split();
+    machine.commit("second");
+    machine.node.backend.check_presence(V).unwrap();
+    machine.node.take(2).unwrap();
+    let log = machine.outside().remove(0);
+    let original = log.with_file_name("original");
+    fs::rename(&log, &original).unwrap();
+    crate::fs::copy::archive(&original, &log).unwrap();
+    assert_lost(&machine);
+    let machine = machine.cut_power();
+    machine.node.backend.check_presence(V).unwrap();
+    assert_eq!(committed(&machine.node.backend.live(V).unwrap().unwrap()).unwrap(), "second");
+}
+
+#[test]
+fn a_snapshot_has_both_the_log_and_a_nested_subvolume() {
+    let machine = Machine::already_split();
+    subvolume::create(&machine.live.join("own")).unwrap();
+    fs::write(machine.live.join("own/row"), "paid").unwrap();
+    machine.commit("second");
+    machine.node.take(2).unwrap();
+    assert_same(&machine.live, &snapshot(&machine.node, 2));
+}

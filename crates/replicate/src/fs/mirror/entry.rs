@@ -144,7 +144,7 @@ fn next_data(file: &File, at: u64) -> io::Result<u64> {
     }
 }
 
-fn copy_metadata(from: impl AsFd, wanted: &Signature, to: impl AsFd) -> io::Result<()> {
+pub(super) fn copy_metadata(from: impl AsFd, wanted: &Signature, to: impl AsFd) -> io::Result<()> {
     let held = scan::signature(&fstat(&to)?);
     if (held.uid, held.gid) != (wanted.uid, wanted.gid) {
         fchown(&to, Some(wanted.uid), Some(wanted.gid))?;
