@@ -128,12 +128,24 @@ pub(crate) async fn stored(
     }
 }
 
+/// Succeeds only if the location no longer lists these snapshots.
 pub(crate) async fn forget(restic: &Restic, snapshots: Vec<&Snapshot>) -> Result<(), ResticError> {
+    if snapshots.is_empty() {
+        return Ok(());
+    }
     for some in snapshots.chunks(MAX_OPERANDS) {
         locking(restic, || Call::new("forget").operands(some.iter().map(|snapshot| &snapshot.id)))
             .await?;
     }
-    Ok(())
+    let forgotten = BTreeSet::from_iter(snapshots.iter().map(|snapshot| &snapshot.id));
+    let listed = crate::snapshots(restic).await?;
+    match listed.iter().filter(|snapshot| forgotten.contains(&snapshot.id)).count() {
+        0 => Ok(()),
+        left => Err(ResticError::Undeleted {
+            url: restic.url(),
+            cause: format!("it still has {left} of {}", forgotten.len()),
+        }),
+    }
 }
 
 pub(crate) async fn prune(restic: &Restic) -> Result<(), ResticError> {

@@ -41,8 +41,11 @@ impl Keep {
         self.0.into_iter().zip(UNITS).filter(|(count, _)| *count > 0)
     }
 
-    /// The backups to keep, given all in the order in which they were made: the last of each period,
-    /// and the oldest while a unit has periods to spare. Some may be listed twice.
+    /// The backups to keep, given all in the order in which they were made. Some may be listed twice.
+    ///
+    /// A backup stands for the time until the next one, so a unit keeps the last of each period, which was
+    /// current when that period ended. The newest period is not over, and does not count. The oldest backup
+    /// stays while a unit has periods to spare.
     pub fn select<T>(self, all: &[T], time: impl Fn(&T) -> WallTime) -> Vec<&T> {
         if self == Self::ALL {
             return all.iter().collect();
@@ -52,7 +55,8 @@ impl Keep {
             let period = |backup: &T| period(suffix, time(backup));
             let periods = all.chunk_by(|a, b| period(a).is_some() && period(a) == period(b));
             let last_of_each = periods.rev().filter_map(<[T]>::last);
-            kept.extend(last_of_each.chain(all.first()).take(count.into()));
+            let unfinished = usize::from(!suffix.is_empty());
+            kept.extend(last_of_each.chain(all.first()).take(usize::from(count) + unfinished));
         }
         kept
     }

@@ -23,54 +23,19 @@ mod access;
 mod keep;
 mod output;
 mod priority;
+mod program;
 mod store;
 
 pub use access::{Access, Credentials, Key, Location};
 pub use keep::Keep;
 use output::Output;
 use priority::Lowering;
+pub use program::{INSTALL_HINT, Version, installed, judge_version};
 pub use store::{BackupCall, BackupStore};
 
-/// The first release whose exit codes tell a missing repository, a lock and a wrong key apart.
-const MIN_VERSION: [u32; 3] = [0, 17, 1];
-pub const INSTALL_HINT: &str = "install restic 0.17.1 or later in /usr/local/bin";
-const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// SSH must neither ask a question nor wait for a dead server.
 const SFTP_OPTIONS: &str =
     "--option=sftp.args=-oBatchMode=yes -oConnectTimeout=20 -oServerAliveInterval=60";
-
-/// The version in the output of `restic version`, or why that program will not do.
-pub fn judge_version(output: &str) -> Result<String, String> {
-    let version = output.strip_prefix("restic ").and_then(|rest| rest.split([' ', '-']).next());
-    let version = version.ok_or("restic is not installed")?;
-    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
-    if numbers[..] < MIN_VERSION[..] {
-        return Err(format!("restic {version} is too old"));
-    }
-    Ok(version.to_owned())
-}
-
-/// The path and the version of the first restic on the `PATH` if that is recent enough, or else of
-/// the one in Flocker's Debian package.
-pub async fn installed() -> Result<(PathBuf, String), String> {
-    let search = std::env::var_os("PATH").unwrap_or_default();
-    let mut all = std::env::split_paths(&search).map(|directory| directory.join("restic"));
-    let found = match all.find(|path| path.is_absolute() && path.is_file()) {
-        Some(path) => with_version(path).await,
-        None => Err("restic is not installed".to_owned()),
-    };
-    let packaged =
-        PathBuf::from(format!("/usr/lib/flocker/restic-linux-{}", std::env::consts::ARCH));
-    if found.is_err() && packaged.is_file() { with_version(packaged).await } else { found }
-}
-
-async fn with_version(path: PathBuf) -> Result<(PathBuf, String), String> {
-    let running =
-        Command::new(&path).arg("version").stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = timeout(VERSION_TIMEOUT, running).await.unwrap_or_else(|late| Err(late.into()));
-    let output = output.map_err(|error| format!("cannot run {}: {error}", path.display()))?;
-    Ok((path, judge_version(&String::from_utf8_lossy(&output.stdout))?))
-}
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResticError {
@@ -85,6 +50,8 @@ pub enum ResticError {
     Exists(String),
     #[error("some files could not be read: {0}")]
     Partial(String),
+    #[error("{url} did not delete the backups: {cause}")]
+    Undeleted { url: String, cause: String },
     #[error("{0}")]
     Other(String),
 }
@@ -233,8 +200,11 @@ impl Restic {
         if let Some(store) = &self.store {
             return Box::pin(store::run(&**store, &self.url(), call)).await;
         }
-        let mut child = self
-            .command(&call)
+        let mut command = self.command(&call);
+        if call.command == "backup" {
+            command.env("RESTIC_FEATURES", program::backup_features(&self.program).await);
+        }
+        let mut child = command
             .spawn()
             .map_err(|error| ResticError::Other(format!("cannot run restic: {error}")))?;
         let lowering = Lowering::of(call.command).filter(|_| self.is_background);

@@ -31,6 +31,8 @@ pub(crate) struct Output {
     first_error: Option<String>,
     last_error: String,
     is_damaged: bool,
+    /// Whether the location has refused to delete a file. `prune`, and `forget` before 0.19, then exit with 0.
+    has_undeleted: bool,
 }
 
 impl Output {
@@ -56,6 +58,8 @@ impl Output {
             parsed["message"].as_str().or(parsed["error"]["message"].as_str()).unwrap_or(line);
         let text = message.trim().lines().next().unwrap_or_default().trim_start_matches("Fatal: ");
         self.is_damaged |= DAMAGE.iter().any(|part| text.contains(part));
+        self.has_undeleted |=
+            text.starts_with("unable to remove ") && text.ends_with(" from the repository");
         if let Some((request, rest)) = text.split_once(" returned error, retrying after ") {
             rest.split_once(": ").map_or(rest, |(_, cause)| cause).clone_into(&mut self.last_error);
             // Later on, there is work to lose.
@@ -106,6 +110,9 @@ impl Output {
         };
         let cause = causes.iter().map(shorten).collect::<Vec<String>>().join("; ");
         Err(match ended {
+            Ok(0 | 3) if self.has_undeleted => {
+                ResticError::Undeleted { url: url.to_owned(), cause }
+            }
             Ok(0) => return Ok(self.result),
             Ok(3) => ResticError::Partial(cause),
             Ok(10) => ResticError::Missing(url.to_owned()),

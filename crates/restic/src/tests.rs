@@ -146,15 +146,44 @@ fn retention_keeps_the_last_backup_of_each_calendar_period() {
     for (policy, expected) in [
         ("all", &days[..]),
         ("2", &[366, 365]),
-        ("1h,2d", &[366, 366, 365]),
-        ("4w", &[366, 31, 4, 3]),
-        ("4m", &[366, 364, 31, 30]),
+        ("1d", &[366, 365]),
+        ("1h,2d", &[366, 365, 366, 365, 364]),
+        ("3w", &[366, 31, 4, 3]),
+        ("3m", &[366, 364, 31, 30]),
         ("5y", &[366, 364, 0]),
     ] {
         let kept = policy.parse::<Keep>().unwrap().select(&days, time);
         assert_eq!(kept, Vec::from_iter(expected), "{policy}");
     }
-    assert_eq!("1d".parse::<Keep>().unwrap().select(&[1, 9000, 2], time), [&2]);
+    assert_eq!("1d".parse::<Keep>().unwrap().select(&[1, 9000, 2], time), [&2, &9000]);
+}
+
+#[test]
+fn the_backup_that_was_current_at_each_recent_midnight_is_kept() {
+    const DAY: u64 = 24;
+    // In hours: several a day, an idle month, and a burst.
+    let hours = [9, 16, 30, 47, 48, 50, 800, 801, 802, 803, 830, 900];
+    let time = |hour: &u64| flocker_base::WallTime::from_millis(hour * 3_600_000 + 1);
+    for (made, days) in (1..=hours.len()).flat_map(|made| (1..=4).map(move |days| (made, days))) {
+        let all = &hours[..made];
+        let kept = format!("{days}d").parse::<Keep>().unwrap().select(all, time);
+        let today = all[made - 1] / DAY;
+        for midnight in (today + 1).saturating_sub(days)..=today {
+            let current = all.iter().rfind(|hour| **hour < midnight * DAY);
+            assert!(current.is_none_or(|hour| kept.contains(&hour)), "{days}d of {all:?}");
+        }
+    }
+}
+
+#[test]
+fn a_refused_deletion_is_a_failure_whatever_the_exit_code() {
+    for (file, code) in [("snapshot/b0", 0), ("snapshot/b0", 3), ("data/2b", 0)] {
+        let mut output = Output::default();
+        output.error(&format!("Remove(<{file}>) failed: 403 Forbidden")).unwrap();
+        output.error(&format!("unable to remove {file} from the repository")).unwrap();
+        let error = output.finish(Ok(code), "URL", str::to_owned).unwrap_err().to_string();
+        assert!(error.starts_with("URL did not delete") && error.contains("403"), "{error}");
+    }
 }
 
 #[test]

@@ -479,3 +479,22 @@ async fn an_emptied_location_is_noticed_although_nothing_has_changed_as_root() {
     ask(&cluster, |reply| BackupRequest::Enable(Enable::default(), reply)).await.unwrap();
     assert_eq!(back_up(&cluster, project()).await.len(), 3);
 }
+
+#[tokio::test]
+async fn a_backup_of_a_small_change_uploads_little_as_root() {
+    let (cluster, location) = shop(SHOP).await;
+    let uploads = &cluster.mounts("web")["/uploads"];
+    shell(uploads, "for d in $(seq 100); do mkdir $d; echo $d >$d/file; done");
+    let stored = || shell(location.path(), "cat volume-*/data/*/* | wc -c").trim().parse::<u64>();
+    back_up(&cluster, volume("uploads")).await;
+    let first = stored().unwrap();
+    write(&uploads.join("new"), "new");
+    // The kernel reuses the device number of the previous mount, unless another has taken it.
+    let other = tempfile::tempdir().unwrap();
+    shell(other.path(), "mount -t tmpfs tmpfs .");
+    let second = ask(&cluster, |reply| BackupRequest::Create(volume("uploads"), reply)).await;
+    shell(other.path(), "umount --lazy .");
+    second.unwrap();
+    let added = stored().unwrap() - first;
+    assert!(added * 4 < first, "{added} bytes after {first}");
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use flocker_base::sync::locked;
@@ -19,12 +20,18 @@ type Files = BTreeMap<PathBuf, Option<Vec<u8>>>;
 pub(super) struct MemoryStore {
     repositories: Mutex<BTreeMap<String, Vec<(Value, Files)>>>,
     unreadable: Mutex<Option<String>>,
+    is_append_only: AtomicBool,
 }
 
 impl super::TestCluster {
     /// From now on every call for this repository fails, or none does.
     pub(crate) fn set_unreadable(&self, repository: Option<String>) {
         *locked(&self.backups.unreadable) = repository;
+    }
+
+    /// While this is set, `forget` succeeds and deletes nothing.
+    pub(crate) fn set_append_only(&self, is_append_only: bool) {
+        self.backups.is_append_only.store(is_append_only, Ordering::SeqCst);
     }
 }
 
@@ -56,6 +63,7 @@ impl BackupStore for MemoryStore {
                     }
                 }
             }
+            "forget" if self.is_append_only.load(Ordering::SeqCst) => {}
             "forget" => snapshots.retain(|snapshot| !is_named(snapshot)),
             "backup" => {
                 let snapshot = back_up(&call);

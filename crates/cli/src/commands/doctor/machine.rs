@@ -67,7 +67,7 @@ pub(super) async fn inspect(
         timeout(TIMEOUT, ping_docker(&socket)),
         Box::pin(timeout(TIMEOUT, uses_selinux(&socket))),
     );
-    let restic = flocker_restic::installed().await.map(|(_, version)| version);
+    let restic = flocker_restic::installed().await.map(|(_, version)| version.to_string());
     let needs_restic = has_backups && own.is_some_and(|node| !node.witness);
     let has_systemd = Path::new("/run/systemd/system").is_dir();
     let enabled = enabled.ok().filter(|_| has_systemd).map(|state| state == "enabled");

@@ -80,8 +80,8 @@ pub(crate) async fn binary(session: &Session, binary: &Binary, to: &str) -> Resu
     upload(session, &binary.path, to, ["flocker", "--version"]).await
 }
 
-/// Gives a machine without a recent restic that of the release, or else this machine's own. `release`
-/// is the value of `--binary`. The error is a note for the user.
+/// Gives a machine the release's restic if its own is older. One that has no usable restic gets this
+/// machine's if need be. `release` is the value of `--binary`. The error is a note for the user.
 pub(crate) async fn restic(
     session: &Session,
     release: Option<&Path>,
@@ -89,15 +89,27 @@ pub(crate) async fn restic(
 ) -> Result<(), String> {
     // Some distributions leave this directory out of sudo's path, but not out of the agent's.
     let theirs = as_root(session, "PATH=/usr/local/bin:$PATH restic version", &[]).await;
-    let Err(mut why) = flocker_restic::judge_version(&theirs.unwrap_or_default()) else {
-        return Ok(());
+    let install = async |path: &Path| {
+        upload(session, path, "/usr/local/bin/restic", ["restic", "version"]).await
+    };
+    let mut why = match flocker_restic::judge_version(&theirs.unwrap_or_default()) {
+        Ok(version) => {
+            if version < flocker_restic::Version::SHIPPED
+                && let Ok(Some(released)) = binaries::restic(release, arch)
+            {
+                // The machine keeps its own if this one does not run there.
+                drop(install(&released.path).await);
+            }
+            return Ok(());
+        }
+        Err(why) => why,
     };
     let note =
         |why: &str| format!("note: {}; for backups, {}", clean(why), flocker_restic::INSTALL_HINT);
     let released = binaries::restic(release, arch).map_err(|error| note(&error.message))?;
     let own = flocker_restic::installed().await.ok().filter(|_| OS == "linux" && arch == ARCH);
     for path in released.map(|binary| binary.path).into_iter().chain(own.map(|(path, _)| path)) {
-        match upload(session, &path, "/usr/local/bin/restic", ["restic", "version"]).await {
+        match install(&path).await {
             Ok(()) => return Ok(()),
             Err(error) => why = error.message,
         }
