@@ -1,6 +1,6 @@
 //! The annotations in which the map stores backups. Keys and encodings never change.
 
-use flocker_base::VolumeId;
+use flocker_base::{VolumeId, WallTime};
 use flocker_protocol::backup::Upload;
 
 use crate::records;
@@ -15,4 +15,7 @@ flocker_records::annotations! {
         "the next backup replaces it";
     /// The volume's part of the latest restore point for a backup.
     BACKUP_UPLOAD: "backup/upload/" VolumeId => Upload, JSON, "the next backup replaces it";
+    /// When a restore first filled the whole volume.
+    BACKUP_RESTORED: "backup/restored/" VolumeId => WallTime, JSON,
+        "a restore of the volume may ask for --at";
 }

@@ -28,7 +28,7 @@ pub(crate) struct Archive {
     own: Option<Settings>,
     /// The restore point or backup that `--at` names, and its project.
     pub(super) named: Option<(String, Option<Name>)>,
-    at: Option<WallTime>,
+    pub(super) at: Option<WallTime>,
     /// If set, the short ids of the only snapshots that count.
     only: Option<BTreeSet<String>>,
     /// The complete snapshots of each repository. It is listed once, so that all choices agree.
@@ -266,6 +266,17 @@ impl Archive {
     }
 
     async fn list(&self, catalog: &Definitions, volume: VolumeId) -> Result<Vec<Backup>, ApiError> {
+        let mut all = self.history(catalog, volume).await?;
+        all.retain(|backup| self.at.is_none_or(|at| backup.taken <= at));
+        Ok(all)
+    }
+
+    /// All backups of a volume, oldest first, including those after `--at`.
+    pub(crate) async fn history(
+        &self,
+        catalog: &Definitions,
+        volume: VolumeId,
+    ) -> Result<Vec<Backup>, ApiError> {
         let Some(repository) = catalog.repositories.get(&volume) else { return Ok(Vec::new()) };
         let has_succeeded = |settings: &Settings| {
             settings.record(&self.cx.map_view(), Some(volume)).backup.last_success.is_some()
@@ -283,6 +294,6 @@ impl Archive {
             is_outside_pool: backup.is_outside_pool || is_outside_pool,
             ..backup
         });
-        Ok(complete.filter(|backup| self.at.is_none_or(|at| backup.taken <= at)).collect())
+        Ok(complete.collect())
     }
 }

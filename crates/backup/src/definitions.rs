@@ -26,6 +26,7 @@ use futures_util::{StreamExt as _, stream};
 use tempfile::TempDir;
 use tokio_util::io::ReaderStream;
 
+use crate::annotations::BACKUP_RESTORED;
 use crate::context::BackupContext;
 use crate::layout::{self, Snapshot, Summary};
 use crate::local;
@@ -135,7 +136,9 @@ pub(crate) fn records(cx: &Context, settings: Option<&Settings>) -> Definitions 
             ),
             None => (record.name, record.project),
         };
-        all.repositories.extend(volume.map(|volume| (id, Repository { name, volume, project })));
+        let restored = BACKUP_RESTORED.readable(&view, &id);
+        let repository = volume.map(|volume| Repository { name, volume, project, restored });
+        all.repositories.extend(repository.map(|repository| (id, repository)));
     }
     all
 }

@@ -10,7 +10,7 @@ use flocker_base::{StoreId, VolumeId};
 use flocker_protocol::backup::{Backup, Upload};
 use flocker_restic::{Observer, Restic, ResticError};
 
-use crate::annotations::{BACKUP_RECORD, BACKUP_UPLOAD};
+use crate::annotations::{BACKUP_RECORD, BACKUP_RESTORED, BACKUP_UPLOAD};
 use crate::context::BackupContext;
 use crate::records::{self, Record, Settings, Subject};
 use crate::saved::volume_owner;
@@ -194,15 +194,16 @@ pub(crate) async fn remove(
         .await?
         .at(&settings.record(&cx.map_view(), subject).repository(subject));
     match crate::snapshots(&restic).await {
-        Err(ResticError::Missing(_)) => {}
+        // It also seems to be missing if a shared directory is not mounted on this node.
+        Err(ResticError::Missing(_)) => drop(crate::snapshots(&restic.at(records::CLUSTER)).await?),
         all => {
             upkeep::forget(&restic, all?.iter().collect()).await?;
             upkeep::prune(&restic).await?;
         }
     }
-    flocker_agent::context::edits::store(
-        cx,
-        vec![BACKUP_RECORD.remove(&settings.record_key(subject)), BACKUP_UPLOAD.remove(&volume)],
-    )
-    .await
+    let mut changes =
+        vec![BACKUP_RECORD.remove(&settings.record_key(subject)), BACKUP_UPLOAD.remove(&volume)];
+    let is_removed = cx.map_view().volume(&volume).is_none();
+    changes.extend(is_removed.then(|| BACKUP_RESTORED.remove(&volume)));
+    flocker_agent::context::edits::store(cx, changes).await
 }

@@ -15,6 +15,7 @@
 //! | `locks` | removes those of killed processes |
 //! | `layout`, `saved` | the stored format, as tags and definitions (pure) |
 //! | `archive`, `choice` | find backups in a location, and those that make up one state of a project |
+//! | `ambiguity` | refuses a choice that may not be the data that the user means |
 //! | `plan`, `isolation` | what a restore of those changes (pure); the restrictions of a copy |
 //! | `source`, `digest` | a snapshot as restic reads it; what is recorded to verify it |
 //! | `records`, `annotations`, `diagnosis` | the settings and results in the map; what status says of them |
@@ -34,6 +35,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
+mod ambiguity;
 pub mod annotations;
 pub(crate) mod archive;
 pub(crate) mod choice;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_api::ReceiverKind;
-use flocker_base::{Name, ServiceId, VolumeId};
+use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{
     BundleId, PlacementRules, ProjectSpec, RouteSpec, SecretName, ServiceSpec, UpdatePolicy,
     VolumePolicy,
@@ -86,6 +86,9 @@ pub struct Repository {
     pub name: String,
     pub volume: Name,
     pub project: Option<Name>,
+    /// When a restore first filled the volume. From then on, it has the data that the user chose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<WallTime>,
 }
 
 impl Definitions {

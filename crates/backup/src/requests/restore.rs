@@ -33,7 +33,7 @@ use crate::choice::{Choice, choose};
 use crate::context::BackupContext;
 use crate::plan::Plan;
 use crate::requests::Coordinator;
-use crate::{isolation, seal, unseal};
+use crate::{ambiguity, isolation, seal, unseal};
 
 /// Time for the restored services to pull their images and become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -165,7 +165,9 @@ impl Coordinator<'_> {
             catch_up(&cx).await;
             let archive =
                 Archive::open(Arc::clone(&cx), request.source.clone(), &request.selection).await?;
-            Task::new(&cx, archive, request).await
+            let task = Task::new(&cx, archive, request).await?;
+            ambiguity::require_clear(&task.archive, &task.choice).await?;
+            Ok::<_, ApiError>(task)
         });
         let task = unless(self.transfer.abandoned.clone(), choosing).await?;
         let request = &task.request;
@@ -223,6 +225,7 @@ impl Coordinator<'_> {
     ) -> Result<(), ApiError> {
         if op.current_step() != RELEASE {
             Box::pin(self.restore_data(op, task, plan)).await?;
+            data::mark_restored(&self.cx, task, plan).await?;
             op.step(RELEASE).await?;
         } else {
             // The node that had them may be the one that died.

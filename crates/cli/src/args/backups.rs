@@ -106,7 +106,7 @@ pub(crate) struct Stored {
 
 #[derive(Debug, Args)]
 pub(crate) struct Source {
-    /// Ignore backups after this time in UTC (2027-03-01T10:15) or age ('2d ago'), or use this restore point.
+    /// Ignore backups after this time (2027-03-01T10:15 in UTC, or with an offset) or age ('2d ago'), or use this restore point.
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
     /// Read another cluster's location. Nothing is written there.

@@ -17,7 +17,8 @@ stays the same.";
 pub(crate) const RESTORE: &str = "\
 Restores from this cluster's backups, or with --from from those of another. A project comes back \
 as one restore point: its volumes, and the services, secrets, routes, files and images of that time. \
-A service whose data is not in the backup stays stopped, and the exit code is then 3.
+A service whose data is not in the backup stays stopped, and the exit code is then 3. If a volume \
+was removed and deployed again, and both have backups, --at must say which one you mean.
 
 Nothing that exists is changed without --replace or --path. What is replaced is stopped during \
 the download. The restore goes on if this command loses its connection, and 'flocker status' shows \

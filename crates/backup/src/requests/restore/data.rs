@@ -29,6 +29,7 @@ use indicatif::HumanBytes;
 use tokio::sync::mpsc;
 
 use super::{DOWNLOAD, REPLACE, Task, checks, unless_stalled};
+use crate::annotations::BACKUP_RESTORED;
 use crate::plan::{Plan, PlannedVolume};
 use crate::requests::Coordinator;
 use crate::{job, point};
@@ -97,6 +98,26 @@ pub(super) async fn forget_earlier_progress(cx: &Context, plan: &Plan) -> Result
         }
     }
     edits::store(cx, changes).await
+}
+
+/// Notes the volumes that now have the data of a backup, so that a later restore trusts their own backups.
+pub(super) async fn mark_restored(cx: &Context, task: &Task, plan: &Plan) -> Result<(), ApiError> {
+    // The other members of the group may still be empty.
+    if task.request.member.is_some() {
+        return Ok(());
+    }
+    let view = cx.map_view();
+    let now = cx.clock.wall();
+    let volumes = plan.volumes.iter().zip(&plan.report.items);
+    let marks = volumes
+        .filter(|(_, item)| item.backup.is_some())
+        // A volume is also kept if an earlier attempt has filled it.
+        .filter(|(volume, item)| {
+            item.action != Action::Keep || BACKUP_RESTORE.contains(&view, &volume.id)
+        })
+        .filter(|(volume, _)| BACKUP_RESTORED.readable(&view, &volume.id).is_none())
+        .map(|(volume, _)| BACKUP_RESTORED.set(&volume.id, &now));
+    edits::store(cx, Vec::from_iter(marks)).await
 }
 
 impl Coordinator<'_> {

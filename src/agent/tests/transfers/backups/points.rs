@@ -12,6 +12,8 @@ use super::*;
 use crate::agent::wiring::testing::DUAL_STORAGE;
 use crate::api::{Destination, MoveRequest, NotifyRequest};
 
+mod choices;
+
 async fn unscheduled(regions: &[&str], file: &str) -> TestCluster {
     let cluster = TestCluster::in_regions(regions).await;
     cluster.stop_task("backups");
