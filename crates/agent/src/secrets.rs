@@ -31,14 +31,12 @@ pub fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply, ApiEr
     let (name, change) = match request {
         SecretRequest::List => return Ok(SecretReply::Secrets(list(cx, &view))),
         SecretRequest::Set { name, value } => {
-            for route in ending_tls(&view, &name) {
-                fits(&name, value.bytes(), &route.key)?;
-            }
-            if authenticating(&view, &name).next().is_some() {
-                check_passwords(&name, value.bytes())?;
-            }
-            let (secret, change) = set(cx, &view, &name, &value)?;
-            replace(cx, &name, secret.map(Edit::PutSecret).as_slice())?;
+            require_no_erasure(cx, &view, &name, &value)?;
+            let change = store(cx, &view, &name, &value)?;
+            (name, change)
+        }
+        SecretRequest::Clear { name } => {
+            let change = store(cx, &view, &name, &SecretValue::new(Vec::new()))?;
             (name, change)
         }
         SecretRequest::Remove { name } => {
@@ -55,6 +53,49 @@ pub fn handle(cx: &Context, request: SecretRequest) -> Result<SecretReply, ApiEr
     };
     let services = readers(&view, &name).collect();
     Ok(SecretReply::Changed(SecretChanged { secret: name, change, services }))
+}
+
+fn store(
+    cx: &Context,
+    view: &MapView,
+    name: &SecretName,
+    value: &SecretValue,
+) -> Result<ChangeKind, ApiError> {
+    for route in ending_tls(view, name) {
+        fits(name, value.bytes(), &route.key)?;
+    }
+    if authenticating(view, name).next().is_some() {
+        check_passwords(name, value.bytes())?;
+    }
+    let (secret, change) = set(cx, view, name, value)?;
+    replace(cx, name, secret.map(Edit::PutSecret).as_slice())?;
+    Ok(change)
+}
+
+/// Refuses to replace a stored value with a blank one. Shells and CI services turn a missing variable into
+/// the empty text, and the stored value may be the only copy.
+fn require_no_erasure(
+    cx: &Context,
+    view: &MapView,
+    name: &SecretName,
+    value: &SecretValue,
+) -> Result<(), ApiError> {
+    let Some(stored) = view.secret(name).filter(|_| is_blank(value.bytes())) else { return Ok(()) };
+    let key = cx.certificate.sealing_key().map_err(no_key)?;
+    if key.open(name, &stored.spec.sealed).is_ok_and(|stored| is_blank(&stored)) {
+        return Ok(());
+    }
+    let text = format!("the new value of secret {name} is empty, and would erase the stored one");
+    Err(ApiError::new(ErrorCode::Usage, text).hint(format!(
+        "check its variable or file; to empty it on purpose, run 'flocker secret set {name} --empty'"
+    )))
+}
+
+/// Whether a value is what a missing variable leaves: nothing, the line break that `echo` adds, or the mount
+/// options of a CIFS volume without their password.
+fn is_blank(value: &[u8]) -> bool {
+    let mut options = value.split(|byte| *byte == b',');
+    value.trim_ascii().is_empty() || options.any(|option| matches!(option, b"password=" | b"pass="))
 }
 
 /// Sets or removes a secret. Its earlier values are forgotten: they may have leaked, so no rollback
@@ -165,6 +206,7 @@ pub fn deployed(
                 continue;
             }
             SecretSource::Value(value) => {
+                require_no_erasure(cx, &view, name, value)?;
                 let goes = |it: &RouteSpec| {
                     let of = view.service(&it.service).map(|it| &it.spec.name);
                     deployment.services.iter().any(|it| Some(&it.name) == of)

@@ -14,12 +14,17 @@ use flocker_manifest::SecretValue;
 pub enum SecretRequest {
     /// List the secrets.
     List,
-    /// Set a secret's value.
+    /// Set a secret's value. An empty or blank value does not replace one that is stored.
     Set {
         /// Its name.
         name: SecretName,
         /// The value.
         value: SecretValue,
+    },
+    /// Set a secret to the empty value.
+    Clear {
+        /// Its name.
+        name: SecretName,
     },
     /// Remove an unused secret.
     Remove {

@@ -28,6 +28,9 @@ pub(crate) struct Set {
     /// Read the value from this file, byte for byte; `-` is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     pub(crate) file: PathBuf,
+    /// Store the empty value. An empty input is refused, because it is usually a mistake.
+    #[arg(long, conflicts_with = "file")]
+    pub(crate) empty: bool,
 }
 
 #[derive(Debug, Args)]

@@ -36,6 +36,10 @@ pub(crate) async fn secret(context: &Context, command: Secret) -> Result<(), End
                 SecretReply::Changed(_) => Err(nonsense()),
             }
         }
+        Secret::Set(args) if args.empty => {
+            let name = context.name_of(&args.name, Use::Change).await?;
+            change(context, SecretRequest::Clear { name }).await
+        }
         Secret::Set(args) => {
             let value = value(&args)?;
             let name = context.name_of(&args.name, Use::Change).await?;

@@ -355,8 +355,13 @@ impl Operations for Scoped {
     }
 
     async fn secret(&self, request: SecretRequest) -> Result<SecretReply, ApiError> {
-        if let SecretRequest::Set { name, .. } | SecretRequest::Remove { name } = &request {
-            self.require_control(&self.visible().secret(name)?).await?;
+        match &request {
+            SecretRequest::List => {}
+            SecretRequest::Set { name, .. }
+            | SecretRequest::Clear { name }
+            | SecretRequest::Remove { name } => {
+                self.require_control(&self.visible().secret(name)?).await?;
+            }
         }
         let (mut reply, visible) = (self.inner.secret(request).await?, self.visible());
         let is_own = |service: &String| {

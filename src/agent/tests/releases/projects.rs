@@ -445,3 +445,39 @@ async fn a_project_of_release_0_3_keeps_its_container_names_until_it_is_down() {
     node.api.down(DownRequest { project, volumes: false }).await.unwrap();
     assert!(is_named_after("second").await);
 }
+
+#[tokio::test]
+async fn a_blank_value_does_not_erase_a_stored_secret() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    let text = file("secrets: [key],", "", "") + "secrets: {key: {environment: KEY}}";
+    let deploy = async |value: &str, plan: bool| {
+        let source = SecretSource::Value(SecretValue::new(value.into()));
+        let set = |request: &mut ProjectRequest| {
+            request.project.deployment.secrets[0].source = source;
+            request.plan = plan;
+        };
+        cluster.try_up_as("test", &text, set).await
+    };
+    let stored = || {
+        let files = secrets::files(&node.cx, &node.cx.map_view(), &node.service("app"));
+        files.expect("opens")[0].value.to_vec()
+    };
+    deploy("", false).await.expect("an optional secret can begin empty");
+    deploy("valid", false).await.expect("deploys");
+    let name = || "key".parse().expect("a name");
+    for blank in ["", "\n", "username=anna,password=,vers=3"] {
+        let set = SecretRequest::Set { name: name(), value: SecretValue::new(blank.into()) };
+        for error in [
+            deploy(blank, true).await.expect_err("the plan is refused"),
+            deploy(blank, false).await.expect_err("it is refused"),
+            node.api.secret(set).await.expect_err("it is refused"),
+        ] {
+            assert!(error.hint.contains("flocker secret set key --empty"), "{error:?}");
+        }
+        assert_eq!(stored(), b"valid");
+    }
+    node.api.secret(SecretRequest::Clear { name: name() }).await.expect("clears");
+    deploy("", false).await.expect("the value is the same");
+    assert_eq!(stored(), b"");
+}
