@@ -17,6 +17,7 @@ use flocker_tasks::supervisor::Supervisor;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod archiving;
 mod cleanup;
 pub mod fetch;
 
@@ -82,8 +83,11 @@ pub(crate) async fn await_for(
 
 /// Keeps what is wanted here at hand, and removes what no revision uses.
 pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    let (cx, other) = (Arc::clone(cx), Arc::clone(cx));
-    supervisor.spawn("image cleanup", move |stop| cleanup::run(Arc::clone(&other), stop));
+    let own = Arc::clone(cx);
+    supervisor.spawn("image cleanup", move |stop| cleanup::run(Arc::clone(&own), stop));
+    let own = Arc::clone(cx);
+    supervisor.spawn("image archives", move |stop| archiving::run(Arc::clone(&own), stop));
+    let cx = Arc::clone(cx);
     supervisor.spawn("images", move |stop| run(Arc::clone(&cx), stop));
 }
 

@@ -16,6 +16,8 @@ use bollard::query_parameters::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
+pub mod archives;
+
 pub use super::layers::MAX_FILE as MAX_LAYER_BYTES;
 use super::registry::{self, Login};
 use super::{DEFAULT_INSPECTION, connect, connect_for, layers, words};

@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The time between two searches for tags that became unused while no agent ran.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The images of all current and earlier revisions, and of the releases that must stay available.
+/// The images of [`for_each_used`].
 #[derive(Debug, Default)]
 struct Used {
     /// By pinned name: a service that uses it, and the user's tag unless the image came from this node.
@@ -35,21 +35,31 @@ struct Used {
 }
 
 /// A name as Docker lists it.
-fn listed_name(image: &str) -> String {
+pub(super) fn listed_name(image: &str) -> String {
     let has_tag = image.rsplit('/').next().is_some_and(|last| last.contains(':'));
     format!("{}{}", short_name(image), if has_tag { "" } else { ":latest" })
 }
 
+/// Visits the containers of all current and earlier revisions, and of the releases that must stay available.
+pub(super) fn for_each_used(
+    view: &MapView,
+    retained: &mut Retained,
+    mut visit: impl FnMut(ServiceId, &ContainerSpec),
+) {
+    let current = super::definitions(view);
+    let earlier = view.services().flat_map(|service| updates::history(view, service.id));
+    let earlier = earlier.map(|revision| &revision.spec).chain(retained.read(view));
+    for service in current.iter().map(|spec| &**spec).chain(earlier) {
+        if let Some(container) = service.engine.container() {
+            visit(service.id, container);
+        }
+    }
+}
+
 impl Used {
     fn of(view: &MapView, me: StoreId, retained: &mut Retained) -> Self {
-        let (mut used, current) = (Self::default(), super::definitions(view));
-        let earlier = view.services().flat_map(|service| updates::history(view, service.id));
-        let earlier = earlier.map(|revision| &revision.spec).chain(retained.read(view));
-        for service in current.iter().map(|spec| &**spec).chain(earlier) {
-            if let Some(container) = service.engine.container() {
-                used.add(service.id, container, me);
-            }
-        }
+        let mut used = Self::default();
+        for_each_used(view, retained, |service, container| used.add(service, container, me));
         used
     }
 

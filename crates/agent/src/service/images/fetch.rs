@@ -1,5 +1,5 @@
-//! Brings one image to this node: from a peer if one has it, so that all nodes run the same image, and
-//! otherwise from its registry.
+//! Brings one image to this node: from its own archive or from a peer, so that all nodes run the same
+//! image, and otherwise from its registry.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use flocker_gossip::model::{ContainerOptions, ContainerSpec, ImagePin, PullPolic
 use flocker_placement::images::{ImageState, runs_on};
 use flocker_records::images::states;
 
-use super::{RETRY, definitions};
+use super::{RETRY, archiving, definitions};
 use crate::context::Context;
 use crate::context::nodes::has_docker;
 use crate::context::replicas::replica_nodes;
@@ -199,7 +199,7 @@ pub async fn have_as(
     pull(cx, image, options).await.map_err(|why| asked.error(cx, image, &why))
 }
 
-/// Copies an image from a peer unless it is here, for `architecture` if that is given.
+/// Loads an image from this node's archive or from a peer unless it is here, for `architecture` if that is given.
 async fn from_peers(
     cx: &Context,
     volume: Option<VolumeId>,
@@ -217,6 +217,9 @@ async fn from_peers(
     let turn = images.turn(image);
     let _turn = turn.lock().await;
     if is_here().await? {
+        return Ok(Ok(()));
+    }
+    if Box::pin(archiving::restore(cx, image)).await && is_here().await? {
         return Ok(Ok(()));
     }
     if images.missing(image).is_none() {
