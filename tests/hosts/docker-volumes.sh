@@ -22,7 +22,10 @@ setup "$COMPOSE_BIN" up -d
 setup docker exec project-db-1 sh -c 'echo old >row'
 setup flocker deploy --take-over --wait --timeout 90s
 setup docker exec project-db-1 sh -c 'echo new >row'
-equal "the old volume is unchanged" old "$(run -v project_data:/x 'cat /x/row')"
+refute "the old volume cannot be read" run -v project_data:/x :
+old=$(docker volume inspect -f '{{.Mountpoint}}' project_data)
+setup mv "$old-before-flocker" "$old"
+equal "its files are unchanged" old "$(run -v project_data:/x 'cat /x/row')"
 check "status reports that it was mounted" soon 20 is_reported
 check "Compose removes what is its own" "$COMPOSE_BIN" down -v
 equal "the name then leads to the data" new "$(run -v project_data:/x 'busybox tar -C /x -c row' | tar -xO)"

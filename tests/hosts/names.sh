@@ -32,10 +32,10 @@ equal "docker logs" 'started 1' "$(docker logs sql)"
 check "flocker logs" grep -q 'started 1' <(flocker logs db)
 
 before=$(ours -q)
-"$COMPOSE_BIN" up -d
-check "Compose starts the containers that were kept" docker exec sql-before-flocker sh -c 'echo old >/data/row'
-check "they write to their own data" has_data
-check "status reports them" soon 40 sh -c 'flocker status | grep -q sql-before-flocker'
+refute "Compose cannot start its container on the old data" "$COMPOSE_BIN" up -d db
+check "Compose starts the other containers that were kept" "$COMPOSE_BIN" up -d web
+check "the data is unharmed" has_data
+check "status reports them" soon 40 sh -c 'flocker status | grep -q web-1-before-flocker'
 check "Compose removes its own containers" "$COMPOSE_BIN" down -v --remove-orphans
 refute "Compose cannot start the project again" "$COMPOSE_BIN" up -d --force-recreate
 echo 'services: {other: {image: "busybox:debian", command: [sleep, "0"]}}' >other.yaml

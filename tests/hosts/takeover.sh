@@ -33,7 +33,7 @@ equal "the undo restores names and policies" "$before" "$(settings)"
 
 flocker deploy --take-over --wait --timeout 90s 2>&1 | tee said
 equal "the takeover succeeds" 0 "${PIPESTATUS[0]}"
-check "it lists the neighbour" grep -q 'backup on host-2 keeps the old Docker volume project_data' said
+check "it lists the neighbour" grep -q 'backup on host-2 mounts Docker volume project_data' said
 check "the image is the one that ran" has_release running
 equal "the tag is unchanged" newer "$(on 2 docker run --rm ledger cat /release)"
 check "the name leads to the new container" soon 15 on 2 docker exec ledger cat /release
@@ -41,10 +41,11 @@ setup restart_docker 2
 check "the service outlasts Docker's restart" soon 60 has_release running
 equal "Docker starts none of Compose's containers" "" "$(composes)"
 check "status takes none of ours for Compose's" is_quiet
-setup on 2 docker start ledger-before-flocker
+setup on 2 docker start project-cache-1-before-flocker
 check "status reports a container that returns" soon 30 is_reported
-setup on 2 docker stop ledger-before-flocker
+setup on 2 docker stop project-cache-1-before-flocker
 check "until it is stopped" soon 30 is_quiet
 setup flocker down
+setup flocker volume export data --to-docker project_data --node host-2
 setup on 2 "$COMPOSE_BIN" up -d --force-recreate
 equal "the way back restores names and policies" "$before" "$(settings)"

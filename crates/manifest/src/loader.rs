@@ -125,6 +125,8 @@ pub struct Details {
     pub prebuilt: BTreeMap<String, PullPolicy>,
     /// Where its keys are written.
     pub positions: Positions,
+    /// The Compose files, environment files and secrets' files that were read.
+    pub inputs: Vec<PathBuf>,
 }
 
 /// Why nothing was loaded.
@@ -258,6 +260,13 @@ fn load_logged(
         }
     }
     let (mut project, builds) = translate::project(&defined, &context, &mut files);
+    let secret_files =
+        project.deployment.secrets.iter().filter_map(|secret| match &secret.source {
+            crate::SecretSource::File(path) => Some(context.directory.join(path)),
+            _ => None,
+        });
+    details.inputs =
+        files.paths().chain(secret_files).map(|path| normalize::clean(&path)).collect();
     if defined.is_spread {
         project.spread();
     }

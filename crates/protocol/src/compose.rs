@@ -13,6 +13,8 @@ use flocker_manifest::project::{Origin, Project, VolumeSource};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+pub mod set_aside;
+
 use crate::messages::{Place, Query};
 use crate::of_docker;
 

@@ -109,10 +109,13 @@ pub(crate) async fn replace(
 
 /// Returns whether `target` had files. After an error it is unchanged.
 fn exchange(staging: &Path, target: &Path) -> io::Result<bool> {
-    let had_files = std::fs::read_dir(target)?.next().is_some();
+    // A takeover has set the volume's directory aside.
+    let was_missing = !target.try_exists()?;
+    let had_files = !was_missing && std::fs::read_dir(target)?.next().is_some();
     let directory = File::open(staging)?;
     rustix::fs::syncfs(&directory)?;
-    rustix::fs::renameat_with(CWD, staging, CWD, target, RenameFlags::EXCHANGE)?;
+    let flags = if was_missing { RenameFlags::NOREPLACE } else { RenameFlags::EXCHANGE };
+    rustix::fs::renameat_with(CWD, staging, CWD, target, flags)?;
     if let Err(error) = rustix::fs::syncfs(&directory) {
         tracing::warn!(%error, "cannot sync a Docker volume");
     }

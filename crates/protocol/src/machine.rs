@@ -16,7 +16,7 @@ use flocker_replicate::transfer::{Scanner, Totals, measure, send_tar, write_tar}
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
-use crate::compose::{self, Stopped, Survey};
+use crate::compose::{self, Stopped, Survey, set_aside};
 use crate::link::{Link, on_thread};
 use crate::messages::{Command, MachineCommand, Place, Query, Written};
 use crate::reply::Outcome;
@@ -124,6 +124,11 @@ impl Machine {
                 reply.encode(())
             }
             MachineCommand::Restart(reply) => reply.encode(self.restart().await?),
+            MachineCommand::SetAside { place, relative, reply } => {
+                let path = self.directory(&place).await?;
+                let moving = on_thread(move || set_aside::rename(&path, relative.as_deref()));
+                reply.encode(moving.await??)
+            }
             MachineCommand::TagImage { id, image, reply } => {
                 let pin = ImagePin { id, ..ImagePin::default() };
                 let tagged = self.images().await?.tag(&pin.id, &pin.name(&image)).await;
@@ -146,6 +151,9 @@ impl Machine {
         let is_allowed = match command {
             MachineCommand::Measure { place, .. } | MachineCommand::Send { place, .. } => {
                 grant.readable.contains(place)
+            }
+            MachineCommand::SetAside { place, .. } => {
+                granted.is_some() && grant.readable.contains(place)
             }
             MachineCommand::Receive { place, .. } => grant.writable.as_ref() == Some(place),
             MachineCommand::Survey(query, _) => granted.is_some_and(|granted| {
@@ -217,6 +225,7 @@ impl Machine {
             Place::DockerVolume(_) | Place::Path(_) => {}
         }
         let path = self.directory(place).await?;
+        set_aside::require_in_place(place, &path)?;
         on_thread(move || measure(&path)).await?.map_err(|error| of_transfer(&error))
     }
 

@@ -120,6 +120,10 @@ pub struct TakeoverOptions {
     /// The volumes whose `name` is their key.
     #[serde(default)]
     pub self_named: BTreeSet<Name>,
+    /// The writable relative paths that hold the project's own files, and so stay in place. If the client
+    /// does not say, all paths stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_paths: Option<BTreeSet<String>>,
 }
 
 impl TakeoverOptions {
@@ -256,6 +260,14 @@ pub enum MachineCommand {
     HandOver(#[serde(skip)] Reply<()>),
     /// Undoes `Stop`.
     Restart(#[serde(skip)] Reply<()>),
+    /// Moves data that was taken over out of the way, and returns where it is now. `relative` is its path
+    /// in the project's directory.
+    SetAside {
+        place: Place,
+        relative: Option<String>,
+        #[serde(skip)]
+        reply: Reply<Option<PathBuf>>,
+    },
     /// Gives the image with this id its pinned name as a version of `image`.
     TagImage {
         id: String,

@@ -118,6 +118,7 @@ fn commands_keep_their_json() {
         {"Stop":"shop"}
         "HandOver"
         "Restart"
+        {"SetAside":{"place":{"Path":"/srv/shop/data"},"relative":"data"}}
         {"TagImage":{"id":"1","image":"web"}}
         {"SendImage":{"id":"1","image":"web"}}
         "ReceiveImage""#,

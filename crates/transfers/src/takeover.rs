@@ -2,9 +2,10 @@
 //!
 //! 1. create the volumes, copy while the application runs, and replicate;
 //! 2. stop the application, and copy the rest;
-//! 3. deploy, and wait until the services that ran are ready.
+//! 3. deploy, and wait until the services that ran are ready;
+//! 4. set the old data aside.
 //!
-//! If a step fails, the services and volumes are removed and the application is started again.
+//! If one of the first three fails, the services and volumes are removed and the application is started again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,6 +39,7 @@ mod images;
 pub(crate) mod neighbours;
 mod preparation;
 pub(crate) mod search;
+mod set_aside;
 pub(crate) mod sources;
 mod undo;
 
@@ -164,7 +166,10 @@ impl Coordinator {
             Err(error) if error.code == ErrorCode::Busy => {
                 shortfalls.push(format!("{}: {}", error.message, error.hint));
             }
-            _ => {}
+            _ => {
+                let notes = Box::pin(self.set_aside(&prepared.old_data, &mut shortfalls)).await;
+                reply.notes.extend(notes);
+            }
         }
         if let Some(machine) = machine {
             reply.notes.extend(self.record_success(&project, machine, &stopped, &mut shortfalls));
@@ -198,10 +203,6 @@ impl Coordinator {
         let (cx, on) = (&self.cx, &machine.name);
         let text = format!("project {project} was taken over from Docker Compose on {on}");
         cx.events.add(cx.clock.wall(), "project.taken-over", project.as_str(), text);
-        let kept = format!(
-            "Docker Compose's data on {on} is unchanged, and no longer in use. A backup with \
-             'docker run -v VOLUME' reads that old data until you remove the Docker volume"
-        );
         let mark = TAKEN_OVER.set(project, &machine.survey.daemon);
         if let Err(error) = cx.map.edit_annotated(&[], &[mark]) {
             warnings.push(format!("status will not report Docker Compose's return: {error}"));
@@ -213,12 +214,12 @@ impl Coordinator {
                      them, or use 'docker update --restart no'"
                 )
             }));
-            return vec![kept];
+            return Vec::new();
         }
-        let retired = format!(
-            "its containers now have no restart policy, and names that end in {RETIRED_SUFFIX}"
-        );
-        vec![kept, retired]
+        vec![format!(
+            "Docker Compose's containers on {on} now have no restart policy, and names that end in \
+             {RETIRED_SUFFIX}"
+        )]
     }
 
     async fn open_volumes(

@@ -1,5 +1,5 @@
-//! Reports that a container has mounted a local Docker volume that shadows an [alias](super::aliases), such as the one that a
-//! takeover leaves. Docker does not ask the plugin then. The volume is the user's, and is never changed.
+//! Reports that a container has mounted a local Docker volume that shadows an [alias](super::aliases), such as the empty one that
+//! Docker creates while the agent is down. Docker does not ask the plugin then. The volume is the user's, and is never changed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -60,8 +60,13 @@ async fn scenario(fleet: &mut Fleet) -> Result<()> {
     for volume in ["wordpress", DATABASE] {
         let original = format!("wordpress_{volume}");
         let export = ["volume", "export", volume, "--to-docker", &original, "--node", HOSTS[0]];
-        let said = project.flocker(&export).await?;
-        ensure!(said.contains(&format!("kept in Docker volume {original}-before-")), "{said}");
+        let inspect = ["volume", "inspect", "--format={{.Mountpoint}}", &original];
+        let kept = format!("{}-before-flocker", fleet.machine(0)?.docker(&inspect)?.trim());
+        let launcher = fleet.machine(0)?.launcher();
+        let mut test = std::process::Command::new(&launcher[0]);
+        test.args(&launcher[1..]).args(["test", "-d", &kept]);
+        ensure!(test.status()?.success(), "the old files are not kept in {kept}");
+        project.flocker(&export).await?;
     }
     project.host = 0;
     project.compose(&["up", "--detach", "--force-recreate"]).await?;

@@ -266,9 +266,13 @@ async fn assemble(
     let Prepared { mut project, mut builds, details, directory, is_partial } = prepared;
     let client = context.client(CHANGING);
     super::routes::check_agent(context, &project.deployment).await?;
-    let options = takeover::options(args, details.self_named);
+    let mut options = takeover::options(args, details.self_named);
     let found = Box::pin(takeover::inspect(context, args, &project, options.clone())).await;
     let found = found.map_err(|error| located(context, &details.positions, error))?;
+    if found.is_found {
+        let sources = takeover::sources::find(&project, &builds, &details.inputs, &directory);
+        options.source_paths = Some(sources.await);
+    }
     flocker_protocol::compose::allow_creation(&mut project, &found.blank);
     if is_partial {
         check_partial(context, args, (&project, &directory), found.is_found).await?;

@@ -37,6 +37,11 @@ impl<'a> Files<'a> {
         Self { log, working_directory, texts, including: Vec::new(), expansion: 0, unset }
     }
 
+    /// The files that have been read.
+    pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.texts.keys().cloned()
+    }
+
     /// A file's text and the offset of its positions; `None` after an error.
     pub(super) fn text(&mut self, path: &Path) -> Result<Option<(String, usize)>, ManifestError> {
         let is_stdin = path == Path::new("-");

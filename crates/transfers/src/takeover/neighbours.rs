@@ -85,7 +85,7 @@ fn of_mounts(
         all.push(if is_in_place && copies.iter().all(|copy| copy.place != place) {
             (true, format!("keeps {place}, which is not copied"))
         } else {
-            (false, format!("keeps the old {place}, which the services no longer use"))
+            (false, format!("mounts {place}, which the services no longer use"))
         });
     }
     all

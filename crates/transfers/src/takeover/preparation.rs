@@ -31,6 +31,7 @@ use indicatif::HumanBytes;
 
 use super::findings::{Machine, running, volumes_for};
 use super::search::is_occupied;
+use super::set_aside::{OldData, Takeover};
 use super::sources::{Copy, Sources};
 use super::{Progress, Task, neighbours};
 use crate::{Coordinator, Site, WORK_TIMEOUT, master};
@@ -50,6 +51,7 @@ pub struct Prepared {
     /// The layouts of the images.
     images: Images,
     pub tasks: Vec<Task>,
+    pub(super) old_data: Vec<OldData>,
     pub notes: Vec<String>,
 }
 
@@ -192,10 +194,27 @@ impl Coordinator {
         for note in mounts.iter().filter_map(MountChange::note).filter(|_| !request.plan) {
             notes.extend((!notes.contains(&note)).then_some(note));
         }
+        let source_paths = options.source_paths.as_ref();
+        let record = &resolved.record;
+        let takeover =
+            machine.map(|machine| Takeover { project: original, record, machine, source_paths });
+        let old_data = takeover.map_or(Ok(Vec::new()), |takeover| takeover.old_data(&tasks))?;
+        notes.extend(old_data.iter().map(|old| self.announce(old)));
         if let Some((on, all)) = machine.and_then(|m| Some((&m.name, running(&m.survey)?))) {
             notes.push(format!("Docker Compose's containers on {on} are stopped and kept: {all}"));
         }
-        Ok(Prepared { request, directory, resolved, history, mounts, rules, images, tasks, notes })
+        Ok(Prepared {
+            request,
+            directory,
+            resolved,
+            history,
+            mounts,
+            rules,
+            images,
+            tasks,
+            old_data,
+            notes,
+        })
     }
 
     /// Fetches the images that do not come from Docker Compose.

@@ -7,6 +7,7 @@ use super::*;
 mod docker_host;
 mod interruptions;
 mod mismatches;
+mod old_data;
 
 const FILE: &str = "services: {db: {image: db, volumes: ['db_data:/data']}}\nvolumes: {db_data: }";
 
@@ -160,6 +161,7 @@ impl World {
             from: value("--from=").map(str::to_owned),
             clone_from: None,
             self_named,
+            source_paths: Some(value("--source=").map(str::to_owned).into_iter().collect()),
         };
         let (is_plan, interrupt_at) =
             (value("--plan").is_some(), value("--interrupt=").unwrap_or(""));

@@ -10,6 +10,8 @@ use flocker_manifest::project::Project;
 use flocker_protocol::machine::Grant;
 use flocker_protocol::messages::{Inspection, Request, TakeoverOptions};
 
+pub(super) mod sources;
+
 use super::WAITING;
 use crate::args::services::Deploy;
 use crate::commands::{Context, transfers};
@@ -22,6 +24,7 @@ pub(super) fn options(args: &Deploy, self_named: BTreeSet<Name>) -> TakeoverOpti
         from: args.takeover.take_over_from.clone(),
         clone_from: args.clone_from.as_ref().map(|source| source.project.clone()),
         self_named,
+        source_paths: None,
     }
 }
 

@@ -74,7 +74,7 @@ async fn each_neighbour_is_listed_with_what_becomes_of_it() {
     let Seen { outcome, text } = world.deploy(&file, "--plan").await;
     let text = text + &outcome.unwrap().notes.concat();
     for line in [
-        "x-backup-1 on node-1 keeps the old Docker volume my_shop_db_data",
+        "x-backup-1 on node-1 mounts Docker volume my_shop_db_data",
         "x-proxy-1 on node-1 still shares network edge",
         "x-admin-1 on node-1 loses the project's services on network my_shop_default",
         "x-tunnel-1 on node-1 loses its network",
