@@ -83,7 +83,7 @@ async fn require_kept(
                 let name = &catalog.repositories[&existing].volume;
                 return Err(archive.no_backup(&format!("volume {name}")).hint(format!(
                     "its oldest is from {}; list them all with 'flocker backup ls'",
-                    format_time(oldest.taken)
+                    archive.zone.show(oldest.taken)
                 )));
             }
         }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use flocker_agent::catalog::selector::{format_time, moment};
+use flocker_agent::catalog::selector::format_time;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::sync::locked;
 use flocker_base::{Name, VolumeId, WallTime};
 use flocker_protocol::backup::{Backup, Restore, Selection, Source, short_id};
+use flocker_protocol::moment::{Moment, Zone};
 use flocker_restic::{Access, Restic, ResticError};
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,8 @@ pub(crate) struct Archive {
     /// The restore point or backup that `--at` names, and its project.
     pub(super) named: Option<(String, Option<Name>)>,
     pub(super) at: Option<WallTime>,
+    /// The zone in which `--at` was given, and in which times are shown.
+    pub(super) zone: Zone,
     /// If set, the short ids of the only snapshots that count.
     only: Option<BTreeSet<String>>,
     /// The complete snapshots of each repository. It is listed once, so that all choices agree.
@@ -56,13 +59,15 @@ impl Archive {
     ) -> Result<Self, ApiError> {
         let archive = Self::connect(cx, source.from).await?;
         let Some(text) = source.at.as_deref().map(str::trim) else { return Ok(archive) };
-        if let Some(at) = moment(text, archive.cx.clock.wall()) {
-            return Ok(Self { at: Some(at), ..archive });
+        let now = archive.cx.clock.wall();
+        if let Some(moment) = Moment::parse(text, now) {
+            moment.require_past(now)?;
+            return Ok(Self { at: Some(moment.end.min(now)), zone: moment.zone, ..archive });
         }
         let found = archive.find(&archive.catalog().await?, selection).await?;
         let named = Vec::from_iter(found.values().flatten().filter(|backup| backup.name() == text));
         let last = named.iter().max_by_key(|backup| backup.taken).ok_or_else(|| {
-            let text = "--at must be a time in UTC, such as 2027-03-01T10:15, or an age, such as '2d ago', or a restore point with a backup";
+            let text = "--at must be a time, such as 2027-03-01T10:15+09:00, or an age, such as '2d ago', or a restore point with a backup";
             ApiError::new(ErrorCode::Usage, text).hint("list them: flocker backup ls")
         })?;
         if named.iter().any(|backup| backup.project != last.project) {
@@ -106,6 +111,7 @@ impl Archive {
             own,
             named: None,
             at: None,
+            zone: Zone::default(),
             only: None,
             listed: Mutex::default(),
             read: Mutex::default(),
@@ -161,13 +167,25 @@ impl Archive {
         self.named.as_ref().map(|(name, _)| name.clone()).or(self.at.map(format_time))
     }
 
+    /// How the time in `--at` was understood, and how old the backups are that stand for it.
+    pub(crate) fn explain(&self, chosen: &BTreeMap<VolumeId, Backup>) -> Option<String> {
+        let at = self.at.filter(|_| self.named.is_none())?;
+        let times = || chosen.values().map(|backup| backup.taken);
+        let oldest = self.zone.show(times().min()?);
+        let newest = self.zone.show(times().max()?);
+        let span = if oldest == newest { oldest } else { format!("{oldest} to {newest}") };
+        Some(format!("for {}, the data is from {span}", self.zone.show(at)))
+    }
+
     pub(crate) fn access(&self) -> Access {
         self.restic.access.clone()
     }
 
     pub(crate) fn no_backup(&self, what: &str) -> ApiError {
-        let when =
-            self.at.map(|at| format!(" from {} or earlier", format_time(at))).unwrap_or_default();
+        let when = self
+            .at
+            .map(|at| format!(" from {} or earlier", self.zone.show(at)))
+            .unwrap_or_default();
         ApiError::not_found(format!("{what} has no backup{when}"))
             .hint("list them: flocker backup ls")
     }

@@ -171,6 +171,9 @@ impl Coordinator<'_> {
         });
         let task = unless(self.transfer.abandoned.clone(), choosing).await?;
         let request = &task.request;
+        if let Some(note) = task.archive.explain(&task.choice.backups) {
+            self.user.note(note).await;
+        }
         for note in &task.choice.notes {
             self.user.note(note.clone()).await;
         }

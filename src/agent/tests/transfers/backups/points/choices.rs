@@ -1,5 +1,7 @@
 //! A restore asks where it cannot know which data is meant, and a deletion is checked.
 
+use flocker_protocol::moment::Moment;
+
 use super::*;
 
 fn at(time: &str, asked: Restore) -> Restore {
@@ -97,4 +99,25 @@ async fn backups_that_the_location_keeps_are_not_reported_as_deleted() {
     assert!(error.message.contains("still has 2 of 2"), "{error:?}");
     cluster.set_append_only(false);
     assert_eq!(ask(&cluster, remove).await.unwrap().backups.len(), 2);
+}
+
+#[tokio::test]
+async fn a_plan_shows_the_time_in_its_zone_and_the_future_is_refused() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    let made = back_up(&cluster, project()).await;
+    let taken = made.iter().find(|backup| backup.volume.is_some()).unwrap().taken;
+    pause(2).await;
+    let now = cluster.nodes[0].cx.clock.wall();
+    let tokyo = Moment::parse("2027-01-01T00:00+09:00", now).unwrap().zone;
+    let time = tokyo.show(taken + Duration::from_secs(60));
+    let planned = at(&time, Restore { is_plan: true, ..replace() });
+    let asked = |reply| Request::Backup(BackupRequest::Restore(planned, reply));
+    let Seen { outcome, text } = Box::pin(request(&cluster, asked, Grant::default(), "")).await;
+    outcome.unwrap();
+    let note = format!("for {time}, the data is from {}", tokyo.show(taken));
+    assert!(text.contains(&note), "{text}");
+
+    let local_time = time.replace(" +09:00", "");
+    let error = restore(&cluster, &at(&local_time, replace())).await.unwrap_err();
+    assert!(error.message.contains("is in the future"), "{error:?}");
 }
