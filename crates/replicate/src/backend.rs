@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
+use self::history::Destination;
 use crate::file_tree::{self, Pace, Sound, Tree};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
@@ -20,6 +21,7 @@ use crate::space::{PoolSpace, VolumeSpace};
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
+pub mod history;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 
@@ -198,6 +200,31 @@ pub trait Backend: Send + Sync + Debug {
         offset: u64,
         input: &mut dyn Read,
     ) -> Result<SnapshotInfo>;
+
+    /// Describes a stream to any snapshot, a branch's included, for [`Backend::receive_history`]. It builds on one of
+    /// `bases`, which the receiver has, if the storage can. The better ones come first.
+    ///
+    /// # Errors
+    /// [`BackendError::NoSnapshot`].
+    fn plan_history(&self, volume: VolumeId, bases: &[Guid], to: Guid) -> Result<StreamHeader>;
+
+    /// Whether a stream can lead from a newer snapshot to an older one. If not, history is best copied oldest first.
+    fn sends_backwards(&self) -> bool {
+        true
+    }
+
+    /// Takes in an earlier snapshot or one of a branch, and returns when it is durable. The volume may be writable,
+    /// and [`Backend::receive`] may run meanwhile. Nothing of a stream that fails is kept.
+    ///
+    /// # Errors
+    /// [`BackendError::BadStream`], [`BackendError::Cut`], [`BackendError::NoSnapshot`] for a base that is not on
+    /// the main line, [`BackendError::Busy`], or what the disk said.
+    fn receive_history(
+        &self,
+        header: &StreamHeader,
+        to: &Destination,
+        input: &mut dyn Read,
+    ) -> Result<()>;
 
     /// A stream to this snapshot has gone out whole: the next one will build on it. Storage that can does now what
     /// it would have to do then.

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
 use crate::backend::Backend;
+use crate::backend::history::Destination;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{self, FolderTree, Pace, Sound, Tree};
 use crate::fs::remains;
@@ -38,6 +39,7 @@ mod checkpoint;
 mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod history;
 mod incoming;
 mod ioctl;
 mod local_changes;
@@ -248,6 +250,19 @@ impl Backend for BtrfsBackend {
             Err(error) => return Err(error),
         }
         self.volume(id)?.receive(header, offset, input)
+    }
+
+    fn plan_history(&self, volume: VolumeId, bases: &[Guid], to: Guid) -> Result<StreamHeader> {
+        self.volume(volume)?.plan_history(bases, to)
+    }
+
+    fn receive_history(
+        &self,
+        header: &StreamHeader,
+        to: &Destination,
+        input: &mut dyn Read,
+    ) -> Result<()> {
+        self.volume(header.snapshot.volume)?.receive_history(header, to, input)
     }
 
     fn settle(&self, volume: VolumeId) -> Result<()> {

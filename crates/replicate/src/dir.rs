@@ -26,6 +26,7 @@ use std::time::Duration;
 use flocker_base::{Clock, Epoch, Head, SystemClock, VolumeId, WallTime, durable};
 
 use crate::backend::Backend;
+use crate::backend::history::Destination;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{self as looks, Pace, Sound, Tree};
 use crate::fs::lock::{Lock, is_there, lock, probe};
@@ -43,6 +44,7 @@ mod chunk;
 mod extent_index;
 mod frame_reader;
 mod free_space;
+mod history;
 mod incoming;
 mod local_changes;
 mod manifest;
@@ -286,6 +288,19 @@ impl Backend for DirBackend {
             Err(error) => return Err(error),
         }
         self.volume(id)?.receive(header, offset, input)
+    }
+
+    fn plan_history(&self, volume: VolumeId, bases: &[Guid], to: Guid) -> Result<StreamHeader> {
+        self.volume(volume)?.plan_history(bases, to)
+    }
+
+    fn receive_history(
+        &self,
+        header: &StreamHeader,
+        to: &Destination,
+        input: &mut dyn Read,
+    ) -> Result<()> {
+        self.volume(header.snapshot.volume)?.receive_history(header, to, input)
     }
 
     fn settle(&self, volume: VolumeId) -> Result<()> {

@@ -15,6 +15,7 @@ use flocker_base::sync::locked;
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
 use crate::backend::Backend;
+use crate::backend::history::Destination;
 use crate::error::{BackendError, Result};
 use crate::file_tree::{Pace, Sound, Tree};
 use crate::hooks::Quiesce;
@@ -287,6 +288,31 @@ impl Backend for DualBackend {
             return Err(BackendError::NotNewer { volume, offered, newest: held.head });
         }
         backend.receive(&header, offset, input)
+    }
+
+    fn plan_history(&self, volume: VolumeId, bases: &[Guid], to: Guid) -> Result<StreamHeader> {
+        let holder = self.holder(volume, to)?;
+        let header = holder.plan_history(volume, bases, to)?;
+        Ok(if std::ptr::addr_eq(holder, &*self.plain) { mark_plain(header) } else { header })
+    }
+
+    fn sends_backwards(&self) -> bool {
+        self.pool.sends_backwards()
+    }
+
+    fn receive_history(
+        &self,
+        header: &StreamHeader,
+        to: &Destination,
+        input: &mut dyn Read,
+    ) -> Result<()> {
+        let (backend, header) = self.route(header);
+        let current = self.current(header.snapshot.volume)?;
+        if std::ptr::addr_eq(current, backend) {
+            backend.receive_history(&header, to, input)
+        } else {
+            conversion::receive_previous((current, backend), &header, to, input)
+        }
     }
 
     fn will_build_on(&self, volume: VolumeId, snapshot: Guid) {

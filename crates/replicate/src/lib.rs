@@ -55,7 +55,7 @@ pub use hooks::{Hooks, NoHooks};
 pub use hooks::{Quiesce, Still};
 pub use model::{
     Ancestor, BranchInfo, Destroy, Duty, Guid, Keep, ReplicaProgress, SnapshotInfo, StreamHeader,
-    Usage, VolumeProgress, short_guid,
+    Usage, VolumeProgress, passes_through, short_guid,
 };
 pub use retention::{Retention, Rule, Scale};
 pub use space::{PoolSpace, VolumeSpace};
@@ -74,6 +74,7 @@ cfg_if::cfg_if! {
         pub mod zfs;
 
         pub use backend::Backend;
+        pub use backend::history::Destination;
         pub use btrfs::BtrfsBackend;
         pub use dir::DirBackend;
         pub use dual::{DualBackend, PREVIOUS_STORAGE};
@@ -81,7 +82,7 @@ cfg_if::cfg_if! {
         pub use missing::MissingBackend;
         pub use remote_tree::RemoteTree;
         pub use replicator::{
-            BeingRead, Deferred, Heads, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
+            BeingRead, Deferred, Heads, HistoryCopy, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
             ScheduleConfig, SnapshotPause, Thinned,
         };
         pub use session::{SessionConfig, SessionError};

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
 use crate::backend::Backend;
+use crate::backend::history::Destination;
 use crate::error::{BackendError, Result};
 use crate::file_tree::Tree;
 use crate::fs::remains::lost;
@@ -63,6 +64,8 @@ impl Backend for MissingBackend {
         fn partial(VolumeId) -> Option<StreamHeader>;
         fn received(&StreamHeader) -> u64;
         fn receive(&StreamHeader, u64, &mut dyn Read) -> SnapshotInfo;
+        fn plan_history(VolumeId, &[Guid], Guid) -> StreamHeader;
+        fn receive_history(&StreamHeader, &Destination, &mut dyn Read) -> ();
         fn settle(VolumeId) -> ();
         fn promote(VolumeId) -> PathBuf;
         fn live(VolumeId) -> Option<PathBuf>;

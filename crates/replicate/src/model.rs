@@ -69,6 +69,13 @@ pub struct BranchInfo {
     pub snapshots: Vec<SnapshotInfo>,
 }
 
+impl BranchInfo {
+    /// Whether its newest snapshot is one of these.
+    pub(crate) fn ends_in(&self, snapshots: &[Guid]) -> bool {
+        self.snapshots.last().is_some_and(|tip| snapshots.contains(&tip.guid))
+    }
+}
+
 /// How a branch is to be called and labelled when a live tail has to be set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keep {
@@ -113,19 +120,9 @@ impl StreamHeader {
         }
     }
 
-    /// Whether the line of the stream's snapshot has passed through this one. An epoch has one master and so one
-    /// line: what it has a later snapshot of has all before that, though they are told no more.
+    /// Whether the line of the stream's snapshot has passed through this one.
     pub(crate) fn descends_from(&self, held: &SnapshotInfo) -> bool {
-        let same = self.lineage.iter().find(|known| known.head == held.head);
-        let later = |known: &Ancestor| {
-            known.head.epoch == held.head.epoch && known.head.seq > held.head.seq
-        };
-        self.base == Some(held.guid)
-            || same.map_or_else(
-                || self.lineage.iter().any(|known| known.guid == held.guid || later(known)),
-                // A store that was set back may have written another one in its place.
-                |same| same.guid == held.guid,
-            )
+        self.base == Some(held.guid) || passes_through(&self.lineage, held)
     }
 
     /// Whether both are the same bytes. The line of descent that is told with them moves on with each
@@ -133,6 +130,19 @@ impl StreamHeader {
     pub(crate) fn is_same_stream(&self, other: &Self) -> bool {
         (self.snapshot.guid, self.base, self.length, &self.detail)
             == (other.snapshot.guid, other.base, other.length, &other.detail)
+    }
+}
+
+/// Whether a line of descent has passed through this snapshot. An epoch has one master and so one line: a later
+/// snapshot of an epoch stands for all before it.
+#[must_use]
+pub fn passes_through(lineage: &[Ancestor], snapshot: &SnapshotInfo) -> bool {
+    let head = snapshot.head;
+    let is_later = |known: &Ancestor| known.head.epoch == head.epoch && known.head.seq > head.seq;
+    match lineage.iter().find(|known| known.head == head) {
+        // A store that was set back may have written another one in its place.
+        Some(same) => same.guid == snapshot.guid,
+        None => lineage.iter().any(|known| known.guid == snapshot.guid || is_later(known)),
     }
 }
 
@@ -177,8 +187,8 @@ pub struct Usage {
 /// Whether a volume may be destroyed although this node alone may hold some of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destroy {
-    /// Only if it has no branch, nothing newer in its live folder, and its newest snapshot is one
-    /// of these, which other nodes are known to hold.
+    /// Only if it has nothing newer in its live folder, and its newest snapshot and that of each branch
+    /// are among these, which other nodes are known to hold.
     OnlyIfHeldElsewhere(Vec<Guid>),
     /// Whatever it holds. A person said so.
     Everything,

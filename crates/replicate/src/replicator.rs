@@ -34,6 +34,7 @@ use crate::transport::{Stream, Transport};
 mod deferring;
 mod driver;
 mod error;
+mod history;
 mod incoming;
 mod limits;
 mod pausing;
@@ -53,6 +54,7 @@ pub use self::verify::{BeingRead, Reading};
 pub use deferring::Deferred;
 pub use error::ReplicateError;
 use flocker_base::sync::locked;
+pub use history::HistoryCopy;
 use incoming::Incoming;
 pub use limits::Limits;
 pub use pausing::SnapshotPause;
@@ -134,6 +136,12 @@ struct Inner {
     /// is: its service stands still.
     asked_long: Semaphore,
     served: Semaphore,
+    /// Places for the streams of history that are sent.
+    history: Semaphore,
+    /// How many streams of current data are being sent. History gives way to them.
+    current_streams: watch::Sender<usize>,
+    /// When each earlier snapshot was copied into the copy of its volume that is here now.
+    copied: Mutex<BTreeMap<(VolumeId, Guid), BootTime>>,
     /// Places for those whose old snapshots are looked through.
     pruning: Semaphore,
     /// What the wall clock showed when others last agreed, and the boot clock with it.
@@ -182,6 +190,9 @@ impl Replicator {
             asked: Semaphore::new(limits.asked),
             asked_long: Semaphore::new((limits.asked * 3 / 4).max(1)),
             served: Semaphore::new(limits.served),
+            history: Semaphore::new(history::AT_ONCE),
+            current_streams: watch::Sender::default(),
+            copied: Mutex::default(),
             pruning: Semaphore::new(pruning::AT_ONCE),
             bandwidth: Arc::new(Mutex::new(Bandwidth::new(config.bandwidth.clone()))),
             agreed: Mutex::default(),
@@ -435,6 +446,9 @@ impl Inner {
     /// Announces the volume's newest snapshot.
     fn note(&self, volume: VolumeId, newest: Option<&SnapshotInfo>) {
         let head = newest.map(head_of);
+        if head.is_none() {
+            locked(&self.copied).retain(|(of, _), _| *of != volume);
+        }
         self.heads.send_if_modified(|heads| {
             if heads.get(&volume).copied() == head {
                 return false;

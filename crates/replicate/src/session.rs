@@ -24,6 +24,7 @@ use crate::backend::Backend;
 use crate::error::BackendError;
 
 mod compression;
+pub(crate) mod history;
 mod outlet;
 pub(crate) mod pipe;
 mod receive;

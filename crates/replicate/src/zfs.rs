@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use flocker_base::{Clock, Epoch, Head, VolumeId, WallTime};
 
 use crate::backend::Backend;
+use crate::backend::history::Destination;
 use crate::error::{BackendError, Result};
 use crate::file_tree::Tree;
 use crate::hooks::{Quiesce, Still};
@@ -38,6 +39,7 @@ mod browse;
 mod capabilities;
 mod changes;
 mod datasets;
+mod history;
 mod hold;
 mod incoming;
 mod inventory;
@@ -190,7 +192,7 @@ fn claim(programs: &Programs, dataset: &str, folder: &str) -> Result<()> {
     programs.zfs("mark", &["set", &format!("{MARK}={folder}"), dataset]).map(drop)
 }
 
-/// Removes what an interrupted creation or a look into a snapshot left.
+/// Removes what an interrupted creation, copy of history or look into a snapshot left.
 fn sweep(pool: &Pool) -> Result<()> {
     let args = ["list", "-H", "-r", "-t", "filesystem", "-o", "name", &pool.dataset];
     for name in pool.programs.zfs("list", &args)?.lines() {
@@ -198,7 +200,8 @@ fn sweep(pool: &Pool) -> Result<()> {
         let (volume, part) = rest.split_once('/').unwrap_or((rest, ""));
         let half = volume.strip_suffix(FRESH).is_some_and(is_volume) && part.is_empty();
         let look = is_volume(volume) && part.starts_with(browse::PREFIX);
-        if half || look {
+        let history = is_volume(volume) && part == history::HISTORY;
+        if half || look || history {
             match pool.programs.zfs_when_free("destroy", &["destroy", "-r", name]) {
                 // Somebody is in it still. It holds nothing of its own, and is in no volume's way.
                 Err(error) if look => {
@@ -359,6 +362,24 @@ impl Backend for ZfsBackend {
             other => other?,
         }
         .receive(header, offset, input)
+    }
+
+    fn plan_history(&self, volume: VolumeId, bases: &[Guid], to: Guid) -> Result<StreamHeader> {
+        self.volume(volume)?.plan_history(bases, to)
+    }
+
+    fn receive_history(
+        &self,
+        header: &StreamHeader,
+        to: &Destination,
+        input: &mut dyn Read,
+    ) -> Result<()> {
+        incoming::check_header(header)?;
+        self.volume(header.snapshot.volume)?.receive_history(header, to, input)
+    }
+
+    fn sends_backwards(&self) -> bool {
+        false
     }
 
     fn will_build_on(&self, volume: VolumeId, snapshot: Guid) {

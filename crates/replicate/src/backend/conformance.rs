@@ -20,6 +20,7 @@ mod conversions;
 mod coordinated;
 mod disks;
 mod faults;
+mod history;
 pub mod kills;
 mod mounted;
 
@@ -57,7 +58,8 @@ pub fn run_but(left_out: &[&str], fresh: Fresh<'_>) {
         ("pruning keeps what is pinned", prune),
         ("destroying refuses what is unique", destroy),
     ];
-    let checks: Vec<_> = checks.into_iter().chain(disks::CHECKS).chain(faults::CHECKS).collect();
+    let checks = checks.into_iter().chain(history::CHECKS);
+    let checks: Vec<_> = checks.chain(disks::CHECKS).chain(faults::CHECKS).collect();
     let known = |name: &&str| checks.iter().any(|(what, _)| what == name);
     assert!(left_out.iter().all(known), "{left_out:?} are not all checks");
     for (what, check) in checks.into_iter().filter(|(what, _)| !left_out.contains(what)) {

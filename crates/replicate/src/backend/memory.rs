@@ -12,15 +12,16 @@ use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use rustix::io::Errno;
 
 use crate::backend::Backend;
+use crate::backend::history::{Destination, first_base};
 use crate::error::{BackendError, Result};
 use crate::hooks::{Frozen, Quiesce};
 use crate::model::{
-    Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage, lineage_of,
-    short_guid,
+    Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage, short_guid,
 };
 use crate::retention::Retention;
 use crate::space::PoolSpace;
 
+mod history;
 mod line;
 mod live;
 mod losses;
@@ -199,7 +200,7 @@ impl Backend for MemoryBackend {
     }
 
     fn list(&self, volume: VolumeId) -> Result<Vec<SnapshotInfo>> {
-        self.with(volume, |memory| Ok(memory.line.iter().map(|kept| kept.info.clone()).collect()))
+        self.with(volume, |memory| Ok(memory.infos()))
     }
 
     fn lineage(&self, volume: VolumeId) -> Result<Vec<Ancestor>> {
@@ -217,11 +218,26 @@ impl Backend for MemoryBackend {
             };
             let kept = on_line(to)?;
             base.map(on_line).transpose()?;
-            let bytes = encoded(volume, &kept.tree)?;
-            let (length, detail) = (bytes.len() as u64, blake3::hash(&bytes).as_bytes().to_vec());
-            let lineage = lineage_of(&kept.info, &memory.lineage);
-            Ok(StreamHeader { snapshot: kept.info.clone(), base, lineage, length, detail })
+            memory.header(kept, base)
         })
+    }
+
+    fn plan_history(&self, volume: VolumeId, bases: &[Guid], to: Guid) -> Result<StreamHeader> {
+        self.with(volume, |memory| {
+            let kept = memory.find(&to).ok_or(BackendError::NoSnapshot { volume, guid: to })?;
+            memory.header(kept, first_base(bases, &memory.infos(), to))
+        })
+    }
+
+    fn receive_history(
+        &self,
+        header: &StreamHeader,
+        to: &Destination,
+        input: &mut dyn Read,
+    ) -> Result<()> {
+        let kept = history::read(header, input)?;
+        self.may(Operation::Receive)?;
+        self.with(header.snapshot.volume, |memory| memory.add_history(header, to, kept))
     }
 
     fn send(&self, header: &StreamHeader, offset: u64, out: &mut dyn Write) -> Result<()> {
@@ -486,7 +502,7 @@ impl Backend for MemoryBackend {
             let Destroy::OnlyIfHeldElsewhere(elsewhere) = mode else { return Ok(()) };
             let unique = |what: &str| BackendError::Unique { volume, what: what.to_owned() };
             let base = memory.base.and_then(|guid| memory.find(&guid));
-            if !memory.branches.is_empty() {
+            if memory.branches.iter().any(|branch| !branch.info.ends_in(elsewhere)) {
                 return Err(unique("a branch"));
             }
             if memory.newest().is_some_and(|newest| !elsewhere.contains(&newest)) {

@@ -67,7 +67,7 @@ pub(super) struct Partial {
 }
 
 /// How a stream was left.
-enum Left {
+pub(super) enum Left {
     /// It is whole.
     Whole,
     /// It broke off, and can go on.
@@ -133,7 +133,7 @@ impl Volume {
             None => return Err(BackendError::Busy(self.id)),
         };
         self.begin_taking()?;
-        match self.take_in(&mut partial, input) {
+        match self.take_in(&mut partial, input, "receiving") {
             Ok(Left::Whole) => {}
             Ok(Left::Cut(source)) => {
                 let at = partial.at;
@@ -184,9 +184,14 @@ impl Volume {
         Ok(())
     }
 
-    /// Reads the stream to its end and does what it says.
-    fn take_in(&self, partial: &mut Partial, input: &mut dyn Read) -> Result<Left> {
-        let receiving = self.path("receiving");
+    /// Reads the stream to its end and does what it says in this subvolume. Only `receiving` has checkpoints.
+    pub(super) fn take_in(
+        &self,
+        partial: &mut Partial,
+        input: &mut dyn Read,
+        subvolume: &str,
+    ) -> Result<Left> {
+        let receiving = self.path(subvolume);
         let base = partial.header.base.map(|guid| self.snapshot_path(&guid));
         let mut apply = Apply::open(&receiving, base.as_deref())
             .map_err(|e| BackendError::io("open", &receiving, e))?;
@@ -203,7 +208,7 @@ impl Volume {
                 buffer.copy_within(used..held, 0);
                 (held, used) = (held - used, 0);
             }
-            if partial.at - partial.kept_at >= checkpoint::EVERY {
+            if subvolume == "receiving" && partial.at - partial.kept_at >= checkpoint::EVERY {
                 partial.rest = buffer[used..held].to_vec();
                 apply.settle().map_err(lost)?;
                 self.keep_part(partial)?;
@@ -353,7 +358,7 @@ fn is_of_stream(error: &io::Error) -> bool {
 }
 
 impl Partial {
-    fn new(header: &StreamHeader) -> Self {
+    pub(super) fn new(header: &StreamHeader) -> Self {
         Self {
             header: header.clone(),
             at: 0,

@@ -21,10 +21,16 @@ const PIPE: usize = 1024 * 1024;
 
 impl Volume {
     pub(super) fn plan(&self, base: Option<Guid>, to: Guid) -> Result<StreamHeader> {
+        self.record().on_line(&to)?;
+        self.plan_anywhere(base, to)
+    }
+
+    /// The same to a snapshot that may be in a branch.
+    pub(super) fn plan_anywhere(&self, base: Option<Guid>, to: Guid) -> Result<StreamHeader> {
         let record = self.record();
-        let snapshot = record.on_line(&to)?.clone();
+        let snapshot = record.anywhere(&to)?.clone();
+        base.map(|base| record.on_line(&base)).transpose()?;
         for guid in base.iter().chain([&to]) {
-            record.on_line(guid)?;
             if !self.is_sound(guid)? {
                 self.sift()?;
                 return Err(BackendError::NoSnapshot { volume: self.id, guid: *guid });
@@ -51,11 +57,11 @@ impl Volume {
         let origin = self.origin(&header.snapshot.guid, &snapshot).map_err(open)?;
         let base_origin =
             header.base.zip(base.as_ref()).map(|(guid, base)| self.origin(&guid, base));
-        // After a rollback, inodes can differ from the base and yet be older.
+        // After a rollback, and in a stream to an earlier snapshot, inodes can differ from the base and yet be older.
         let unchanged_until = base_origin
             .transpose()
             .map_err(open)?
-            .filter(|base| base.parent == origin.parent)
+            .filter(|base| base.parent == origin.parent && base.made_in <= origin.made_in)
             .map_or(0, |base| base.made_in);
         let flags = Flags::new(&snapshot, base.as_ref(), unchanged_until).map_err(open)?;
         let snapshot = &snapshot;

@@ -80,7 +80,7 @@ impl Volume {
         let Destroy::OnlyIfHeldElsewhere(elsewhere) = mode else { return Ok(None) };
         let mut work = self.work();
         let record = self.record();
-        if let Some(branch) = record.branches.first() {
+        if let Some(branch) = record.branches.iter().find(|it| !it.ends_in(elsewhere)) {
             return Ok(Some(format!("its branch '{}'", branch.name)));
         }
         if let Some(newest) = record.newest().filter(|info| !elsewhere.contains(&info.guid)) {

@@ -8,6 +8,7 @@
 //!   <volume>/receiving          writable, equal to the newest snapshot: the next stream goes here
 //!   <volume>/staged             between `live` and the newest snapshot (snapshot/staging.rs)
 //!   <volume>/log-age            what a split log is known to have had (log/age.rs)
+//!   <volume>/history            takes a copy of an earlier snapshot or a branch (history.rs)
 //!   <volume>/kept-*, offer      a part of a long stream, for after a restart (kept.rs)
 //!   <volume>/taking             there while a stream is led into `receiving` (by_hand.rs)
 //!   <volume>/left-*             once live, and kept by an earlier release for its nested subvolumes (nested.rs)
@@ -25,6 +26,7 @@ use data_encoding::HEXLOWER;
 use flocker_base::sync::locked;
 use flocker_base::{Head, VolumeId, durable};
 
+use super::history::HISTORY;
 use super::incoming::Partial;
 use super::record::{Live, Record};
 use super::{checkpoint, ioctl, log, nested, subvolume};
@@ -43,6 +45,8 @@ pub(super) struct Volume {
     work: Mutex<Work>,
     /// Held while a stream comes in: what came of one that was cut.
     pub(super) incoming: Mutex<Option<Partial>>,
+    /// Held while an earlier snapshot or a branch comes in.
+    pub(super) history: Mutex<()>,
     /// Where the logs of split volumes are kept.
     pub(super) logs: PathBuf,
     /// Held while the log is mounted or unmounted.
@@ -106,6 +110,7 @@ impl Volume {
             record: RwLock::new(Arc::new(record)),
             work: Mutex::default(),
             incoming: Mutex::new(None),
+            history: Mutex::default(),
             logs,
             mounting: Mutex::default(),
             log_watch: log::Watch::default(),
@@ -124,6 +129,7 @@ impl Volume {
         let mut work = self.work();
         self.remove_strays(&mut work)?;
         subvolume::destroy(&self.path("gone"))?;
+        subvolume::destroy(&self.path(HISTORY))?;
         // A full pool must not keep the volume from being pruned. Whoever needs the log tries again.
         if let Err(error) = self.recover_log(&mut work) {
             tracing::warn!(volume = %self.id, %error, "cannot recover the log directory yet");
@@ -402,7 +408,7 @@ pub(super) fn remove(folder: &Path) -> Result<()> {
             subvolume::destroy(&entry.map_err(io)?.path())?;
         }
     }
-    for name in ["live", "receiving", "gone", STAGED].iter().chain(&checkpoint::PLACES) {
+    for name in ["live", "receiving", "gone", STAGED, HISTORY].iter().chain(&checkpoint::PLACES) {
         subvolume::destroy(&folder.join(name))?;
     }
     nested::left(folder)?.iter().try_for_each(|path| subvolume::destroy(path))?;

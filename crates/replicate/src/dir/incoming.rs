@@ -7,7 +7,7 @@
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use flocker_base::durable;
 
@@ -33,6 +33,22 @@ pub(crate) fn check_header(header: &StreamHeader) -> Result<Detail> {
     match postcard::take_from_bytes(&header.detail) {
         Ok((detail, [])) => Ok(detail),
         _ => Err(bad("its header has a different format")),
+    }
+}
+
+/// Creates the file that takes a stream's frames.
+pub(super) fn create_part(path: &Path) -> Result<()> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(MAGIC)).map_err(|e| BackendError::io("create", path, e))
+}
+
+/// Removes a file of a stream, if it is there.
+pub(super) fn remove_part(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(BackendError::io("remove", path, error))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -67,15 +83,8 @@ impl Volume {
     }
 
     fn forget_part(&self) -> Result<()> {
-        for path in [self.offer_path(), self.part_path()] {
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(BackendError::io("remove", path, error));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
+        remove_part(&self.offer_path())?;
+        remove_part(&self.part_path())
     }
 
     pub(crate) fn receive(
@@ -138,11 +147,7 @@ impl Volume {
 
     fn begin(&self, header: &StreamHeader) -> Result<()> {
         self.forget_part()?;
-        let path = self.part_path();
-        let io = |e| BackendError::io("create", &path, e);
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(io)?;
-        file.write_all(MAGIC).map_err(io)?;
+        create_part(&self.part_path())?;
         let bytes = postcard::to_stdvec(header)
             .map_err(|error| self.bad(&format!("its header cannot be saved: {error}")))?;
         durable::write(&self.offer_path(), OFFER_VERSION, &bytes)?;

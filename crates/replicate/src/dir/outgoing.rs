@@ -37,6 +37,12 @@ pub(crate) struct Detail {
 
 impl Volume {
     pub(crate) fn plan(&self, base: Option<Guid>, to: Guid) -> Result<StreamHeader> {
+        self.state().on_line(&to)?;
+        self.plan_anywhere(base, to)
+    }
+
+    /// The same to a snapshot that may be in a branch.
+    pub(super) fn plan_anywhere(&self, base: Option<Guid>, to: Guid) -> Result<StreamHeader> {
         Ok(self.planned(base, to)?.header.clone())
     }
 
@@ -53,7 +59,7 @@ impl Volume {
     fn make_plan(&self, base: Option<Guid>, to: Guid) -> Result<Plan> {
         let work = self.work();
         let state = self.state();
-        let kept = state.on_line(&to)?.clone();
+        let kept = state.anywhere(&to)?.clone();
         let old_root = base.map(|base| state.on_line(&base).map(|kept| kept.root)).transpose()?;
         let mut reader = work.store.reader();
         let new = self.load(&mut reader, kept.root)?;

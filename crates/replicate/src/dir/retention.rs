@@ -146,7 +146,7 @@ impl Volume {
         let Destroy::OnlyIfHeldElsewhere(elsewhere) = mode else { return Ok(None) };
         let mut work = self.work();
         let state = self.state();
-        if let Some(branch) = state.branches.first() {
+        if let Some(branch) = state.branches.iter().find(|it| !it.info().ends_in(elsewhere)) {
             return Ok(Some(format!("its branch '{}'", branch.name)));
         }
         if let Some(newest) = state.newest().filter(|kept| !elsewhere.contains(&kept.info.guid)) {

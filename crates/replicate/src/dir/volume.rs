@@ -42,6 +42,8 @@ pub(crate) struct Volume {
     pub(super) work: Mutex<Work>,
     /// Held while a stream comes in.
     pub(crate) incoming: Mutex<()>,
+    /// Held while an earlier snapshot or a branch comes in.
+    pub(super) history: Mutex<()>,
     /// The stream planned last.
     pub(crate) planned: Mutex<Option<Arc<Plan>>>,
     pub(super) clock: Arc<dyn Clock>,
@@ -128,6 +130,7 @@ impl Volume {
             state: RwLock::new(Arc::new(state)),
             work: Mutex::new(Work { store, cache: None, unbegun: false }),
             incoming: Mutex::new(()),
+            history: Mutex::new(()),
             planned: Mutex::new(None),
             clock,
             walk_micros: AtomicU64::new(0),

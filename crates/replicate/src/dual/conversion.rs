@@ -1,14 +1,17 @@
 //! Takes a writable volume, on which nothing runs, from one storage of a node to the other. Until the destination
 //! has its snapshot, the source is the current copy, and its files are unchanged.
 
+use std::io::Read;
+
 use flocker_base::VolumeId;
 
 use super::{PREVIOUS_STORAGE, newest};
 use crate::backend::Backend;
+use crate::backend::history::Destination;
 use crate::error::{BackendError, Result};
 use crate::fs::copy;
 use crate::hooks::Still;
-use crate::model::{Destroy, Guid, Keep, SnapshotInfo};
+use crate::model::{Destroy, Guid, Keep, SnapshotInfo, StreamHeader};
 
 /// The same with another guid, for a step that needs a snapshot of its own.
 pub(super) fn derived(keep: &Keep, step: u8) -> Keep {
@@ -89,4 +92,26 @@ pub(super) fn roll_back(
     previous.drop_branch(volume, &redundant.name)?;
     current.demote(volume, &derived(keep, 6))?;
     Ok(info)
+}
+
+/// Takes in a snapshot from before a change of storage. It goes to the storage that it was taken on.
+pub(super) fn receive_previous(
+    (current, previous): (&dyn Backend, &dyn Backend),
+    header: &StreamHeader,
+    to: &Destination,
+    input: &mut dyn Read,
+) -> Result<()> {
+    let volume = header.snapshot.volume;
+    // The copy with the newer snapshot is the current one, and that must stay so.
+    let whole = StreamHeader { base: None, ..header.clone() };
+    to.check(&whole, &current.list(volume)?, false)?;
+    if !previous.exists(volume)? {
+        previous.create(volume)?;
+    }
+    let is_newest = newest(previous, volume)?.is_none_or(|it| it.head < header.snapshot.head);
+    if *to == Destination::Line && is_newest {
+        previous.receive(header, 0, input).map(drop)
+    } else {
+        previous.receive_history(header, to, input)
+    }
 }

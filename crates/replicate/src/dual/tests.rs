@@ -135,3 +135,23 @@ fn an_unfinished_copy_is_not_taken_for_unreplicated_writes() {
     assert_eq!((files(&master), branches(&master).len()), ("a".to_owned(), 1));
     assert!(master.open(V, first).expect("opens").look(b"a").expect("reads").is_some());
 }
+
+#[test]
+fn a_later_replica_gets_the_previous_storage_and_stays_on_the_current_one() {
+    let (directory, [master, _], first) = pair();
+    write(&master, "b");
+    master.change_storage(V, true, &keep(1)).expect("changes");
+    let later = open(&directory.path().join("later"));
+    replicate(&master, &later).expect("replicated");
+    let last = newest(&*master.pool, V).expect("lists").expect("a snapshot").guid;
+    for (snapshot, bases) in [(last, vec![]), (first, vec![last])] {
+        let header = master.plan_history(V, &bases, snapshot).expect("plans");
+        let mut stream = Vec::new();
+        master.send(&header, 0, &mut stream).expect("sends");
+        later.receive_history(&header, &Destination::Line, &mut &stream[..]).expect("receives");
+    }
+    assert_eq!(later.branches(V).expect("lists"), master.branches(V).expect("lists"));
+    assert!(later.outside_pool(V).is_some());
+    assert!(later.open(V, first).expect("opens").look(b"b").expect("reads").is_none());
+    assert_eq!(files(&later), "ab");
+}

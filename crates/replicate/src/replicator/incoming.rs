@@ -10,7 +10,7 @@ use flocker_base::{Epoch, StoreId, VolumeId};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::Inner;
+use super::{Inner, history};
 use crate::fence::Reason;
 use crate::model::SnapshotInfo;
 use crate::session::pipe::Content;
@@ -133,6 +133,7 @@ async fn serve_link(
     match purpose {
         Purpose::Push => serve_push(inner, from, link, volume, epoch).await,
         Purpose::Follow(relay) => serve_follow(inner, (from, epoch), link, volume, relay).await,
+        Purpose::History(snapshot) => history::serve(inner, from, link, volume, snapshot).await,
         Purpose::Pull => {
             let (right, source) = (session::Right::Holder, inner.source(volume, from));
             let given = session::give(link, &inner.backend, volume, &right, &source).await;

@@ -68,7 +68,7 @@ impl Inner {
     }
 
     /// What is to go by now, if it is known what time it is.
-    fn retention(
+    pub(super) fn retention(
         &self,
         volume: VolumeId,
         mut pinned: BTreeMap<StoreId, Vec<Guid>>,

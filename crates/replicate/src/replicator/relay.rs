@@ -7,6 +7,7 @@ use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use tokio::time::timeout;
 
+use super::history::CurrentStream;
 use super::rejected_bases::Refusals;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Replicator, Turn};
@@ -22,6 +23,7 @@ pub(super) struct Outgoing {
     volume: VolumeId,
     to: StoreId,
     outlet: Outlet,
+    _counted: CurrentStream,
 }
 
 impl Source for Outgoing {
@@ -70,6 +72,7 @@ impl Inner {
             volume,
             to,
             outlet: self.outlet(to),
+            _counted: CurrentStream::begin(&self.current_streams),
         }
     }
 

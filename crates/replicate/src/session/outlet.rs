@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::sync::locked;
 use flocker_base::{Clock, Name};
@@ -15,6 +16,7 @@ use crate::model::Guid;
 use crate::transport::Stream;
 
 /// Where a stream comes from.
+#[async_trait]
 pub(crate) trait Source: Sync {
     /// By which way it goes.
     fn outlet(&self) -> &Outlet;
@@ -32,6 +34,14 @@ pub(crate) trait Source: Sync {
     fn named(&self) -> Vec<Guid> {
         Vec::new()
     }
+
+    /// Whether it sends an earlier snapshot or a branch, on which no later stream builds.
+    fn is_history(&self) -> bool {
+        false
+    }
+
+    /// Lets more urgent streams go before the next piece.
+    async fn give_way(&self) {}
 }
 
 /// What a peer made of a stream.

@@ -1,6 +1,7 @@
 //! The receiving side: reports what it has, stores what is offered, and acknowledges it once it is
 //! durable. The live directory is updated after the acknowledgement.
 
+use std::io::Read;
 use std::sync::Arc;
 
 use flocker_base::{Epoch, StoreId, VolumeId};
@@ -197,14 +198,26 @@ async fn take_one<S: Stream>(
     })
     .await?;
     link.send(&Message::Want { offset, token }).await?;
+    let stream = Arc::clone(&header);
+    let backend = Arc::clone(backend);
+    let store = move |input: &mut dyn Read| backend.receive(&stream, offset, input);
+    take_content(link, &header, offset, admit, cancel, store).await
+}
+
+/// Passes a stream's content from `offset` on to `store`, which runs on a blocking thread.
+pub(super) async fn take_content<S: Stream, T: Send + 'static>(
+    link: &mut Link<S>,
+    header: &StreamHeader,
+    offset: u64,
+    admit: &Admit<'_>,
+    cancel: &CancellationToken,
+    store: impl FnOnce(&mut dyn Read) -> crate::error::Result<T> + Send + 'static,
+) -> Result<T, SessionError> {
     let (sender, mut reader) = pipe::to_backend();
-    let task = {
-        let (backend, header) = (backend.clone(), header.clone());
-        tokio::task::spawn_blocking(move || backend.receive(&header, offset, &mut reader))
-    };
+    let task = tokio::task::spawn_blocking(move || store(&mut reader));
     let volume = header.snapshot.volume;
     let fed = tokio::select! {
-        fed = feed(link, &sender, left_of(&header, offset)) => fed,
+        fed = feed(link, &sender, left_of(header, offset)) => fed,
         () = cancel.cancelled() => Err(SessionError::Replaced(volume)),
         // The backend gave up: its own word is the better one.
         () = sender.closed() => Ok(None),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flocker_base::{Epoch, VolumeId};
 
-use super::outlet::{Ending, Outlet, Source};
+use super::outlet::{Ending, Source};
 use super::wire::{Link, Message, Purpose, VERSION, unexpected};
 use super::{SessionConfig, SessionError, blocking, pipe};
 use crate::backend::Backend;
@@ -125,7 +125,7 @@ pub(crate) async fn give<S: Stream>(
         if !header.base.is_none_or(usable) {
             header = planner.plan(None, to).await?;
         }
-        let sent = send_one(link, backend, &header, right, source.outlet()).await;
+        let sent = send_one(link, backend, &header, right, source).await;
         if let Some(ending) = ending_of(&sent) {
             source.ended(header.base, ending);
         }
@@ -194,13 +194,14 @@ fn next_named(line: &[SnapshotInfo], held: &[Ancestor], named: &[Guid]) -> Optio
     line[first_missing..].iter().map(|info| info.guid).find(|guid| named.contains(guid))
 }
 
-async fn send_one<S: Stream>(
+pub(super) async fn send_one<S: Stream>(
     link: &mut Link<S>,
     backend: &Arc<dyn Backend>,
     header: &StreamHeader,
     right: &Right<'_>,
-    outlet: &Outlet,
+    source: &dyn Source,
 ) -> Result<u64, SessionError> {
+    let outlet = source.outlet();
     let volume = header.snapshot.volume;
     link.send(&Message::Offer(Box::new(header.clone()))).await?;
     let doing = "waiting for the start offset";
@@ -231,7 +232,8 @@ async fn send_one<S: Stream>(
             UNKNOWN_LENGTH => bytes <= SMALL_BYTES,
             length => length - offset <= SMALL_BYTES,
         };
-        if let Err(error) = outlet.send(link, &piece, small).await {
+        source.give_way().await;
+        if let Err(error) = outlet.send(link, &piece, small && !source.is_history()).await {
             broken = Some(error);
             break;
         }
@@ -250,8 +252,10 @@ async fn send_one<S: Stream>(
     }
     let (doing, guid) = ("waiting for the acknowledgement", header.snapshot.guid);
     // The taker commits meanwhile. It is not waited for: the next stream sees to it if it did not come about.
-    let backend = Arc::clone(backend);
-    drop(tokio::task::spawn_blocking(move || backend.will_build_on(volume, guid)));
+    if !source.is_history() {
+        let backend = Arc::clone(backend);
+        drop(tokio::task::spawn_blocking(move || backend.will_build_on(volume, guid)));
+    }
     match link.message(link.config().commit, doing).await? {
         Message::Ack { guid, .. } if guid == header.snapshot.guid => Ok(bytes),
         other => Err(unexpected(&other, doing)),

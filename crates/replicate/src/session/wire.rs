@@ -41,6 +41,8 @@ pub(crate) enum Purpose {
     Pull,
     /// Fetch what I have from this replica. An older version cannot read it, and ends the stream.
     Follow(StoreId),
+    /// Send me this earlier snapshot, or this one of a branch. Releases before 0.6 cannot read it.
+    History(Guid),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

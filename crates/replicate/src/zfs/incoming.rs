@@ -61,7 +61,7 @@ impl Volume {
             _ => self.prepare(header)?,
         };
         let target = self.full_name(dataset, &header.snapshot);
-        let result = self.take_in(&mut opening.as_slice().chain(input), dataset, &target);
+        let result = self.take_in(&mut opening.as_slice().chain(input), Some(dataset), &target);
         let mut work = self.work();
         match result {
             Ok(()) => {
@@ -83,9 +83,15 @@ impl Volume {
         }
     }
 
-    /// Leads the stream to the program, and sees it end.
-    fn take_in(&self, input: &mut dyn Read, dataset: u32, target: &str) -> Result<()> {
-        let keep: &[&str] = if self.pool.abilities.resumes { &["-s"] } else { &[] };
+    /// Leads the stream to the program, and sees it end. `dataset` keeps the part of a stream that is cut.
+    pub(super) fn take_in(
+        &self,
+        input: &mut dyn Read,
+        dataset: Option<u32>,
+        target: &str,
+    ) -> Result<()> {
+        let resumes = self.pool.abilities.resumes && dataset.is_some();
+        let keep: &[&str] = if resumes { &["-s"] } else { &[] };
         let mut receiving = self.pool.programs.receiving(&[keep, &["-u", target]].concat())?;
         let ended = match self.feed(input, &mut receiving) {
             Ok(()) => receiving.finish(COMMIT),
@@ -122,8 +128,9 @@ impl Volume {
     }
 
     /// Says that a stream broke off, and how much of it is held.
-    fn cut(&self, dataset: u32, source: io::Error) -> Result<()> {
-        let at = self.part_in(dataset)?.map_or(0, |part| part.bytes);
+    fn cut(&self, dataset: Option<u32>, source: io::Error) -> Result<()> {
+        let part = dataset.map(|dataset| self.part_in(dataset)).transpose()?.flatten();
+        let at = part.map_or(0, |part| part.bytes);
         Err(BackendError::Cut { volume: self.id, at, source })
     }
 
@@ -234,7 +241,7 @@ impl Volume {
 
     /// Leaves nothing of a stream that failed, if it can't be gone on with, and clears the way for the
     /// next.
-    fn abandon(
+    pub(super) fn abandon(
         &self,
         work: &mut Work<'_>,
         header: &StreamHeader,

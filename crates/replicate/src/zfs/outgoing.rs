@@ -15,6 +15,12 @@ pub(crate) const FORM: &[u8] = &[1];
 /// Bytes that are read from the program at a time.
 const PIECE: usize = 256 * 1024;
 
+/// Describes the stream from `base` to a snapshot.
+pub(super) fn header(now: &Now, snapshot: SnapshotInfo, base: Option<Guid>) -> StreamHeader {
+    let lineage = lineage_of(&snapshot, &now.record.lineage(&now.line()));
+    StreamHeader { snapshot, base, lineage, length: UNKNOWN_LENGTH, detail: FORM.to_vec() }
+}
+
 impl Volume {
     /// Describes the stream to a snapshot from `base`, or, if ZFS can make none from there, from
     /// the newest one before it of which it can: after a roll-back the newest snapshots do not
@@ -31,9 +37,7 @@ impl Volume {
             });
             usable.next().map(|info| info.guid)
         });
-        let lineage = lineage_of(&snapshot, &now.record.lineage(&line));
-        let (length, detail) = (UNKNOWN_LENGTH, FORM.to_vec());
-        Ok(StreamHeader { snapshot, base, lineage, length, detail })
+        Ok(header(&now, snapshot, base))
     }
 
     /// Writes the planned stream as this receiver wants it, without its first `skip` bytes.

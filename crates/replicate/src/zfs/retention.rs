@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 
+use flocker_base::sync::locked;
+
 use super::datasets::Held;
 use super::name;
 use super::record::Live;
@@ -86,7 +88,8 @@ impl Volume {
         let founded = now.record.arriving.as_ref().map(|arriving| arriving.dataset);
         for (number, dataset) in &now.held.datasets {
             let live = now.record.live == Live::Writable { dataset: *number };
-            if !live && founded != Some(*number) && dataset.snapshots.is_empty() {
+            let is_taken = [founded, *locked(&self.history_dataset)].contains(&Some(*number));
+            if !live && !is_taken && dataset.snapshots.is_empty() {
                 self.zfs("destroy", &["destroy", &self.dataset(*number)])?;
                 self.forget();
             }
@@ -123,7 +126,8 @@ impl Volume {
     fn unique(&self, work: &mut Work<'_>, mode: &Destroy) -> Result<Option<String>> {
         let Destroy::OnlyIfHeldElsewhere(elsewhere) = mode else { return Ok(None) };
         let now = self.look(work)?;
-        if let Some(branch) = now.record.branches(&now.held).first() {
+        let branches = now.record.branches(&now.held);
+        if let Some(branch) = branches.iter().find(|it| !it.ends_in(elsewhere)) {
             return Ok(Some(format!("its branch '{}'", branch.name)));
         }
         if let Some(newest) = now.newest().filter(|newest| !elsewhere.contains(&newest.guid)) {
@@ -142,6 +146,7 @@ impl Volume {
     /// Removes the volume and all that it holds.
     pub(crate) fn destroy(&self, mode: &Destroy) -> Result<()> {
         let _alone = self.incoming.try_lock().map_err(|_taken| BackendError::Busy(self.id))?;
+        let _no_history = self.history.try_lock().map_err(|_taken| BackendError::Busy(self.id))?;
         let mut work = self.work();
         if let Some(what) = self.unique(&mut work, mode)? {
             return Err(BackendError::Unique { volume: self.id, what });

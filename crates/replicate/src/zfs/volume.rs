@@ -49,6 +49,10 @@ pub(crate) struct Volume {
     work: Mutex<()>,
     /// Held while a stream comes in.
     pub(crate) incoming: Mutex<()>,
+    /// Held while an earlier snapshot or a branch comes in.
+    pub(crate) history: Mutex<()>,
+    /// The dataset that takes it, and is of no use to others meanwhile.
+    pub(crate) history_dataset: Mutex<Option<u32>>,
 }
 
 /// The record and what ZFS holds, as they fit together.
@@ -129,6 +133,8 @@ impl Volume {
             gone: AtomicBool::new(false),
             work: Mutex::new(()),
             incoming: Mutex::new(()),
+            history: Mutex::new(()),
+            history_dataset: Mutex::new(None),
         })
     }
 
@@ -306,7 +312,8 @@ impl Volume {
         let now = self.look(work)?;
         let (number, info) = now.anywhere(guid)?;
         let writable = now.record.live == Live::Writable { dataset: number };
-        if !writable && now.held.is_tip(number, guid) {
+        let is_taken = *locked(&self.history_dataset) == Some(number);
+        if !writable && !is_taken && now.held.is_tip(number, guid) {
             if now.record.arriving.as_ref().is_some_and(|arriving| arriving.dataset == number) {
                 self.clear_remains(number, &info)?;
             }

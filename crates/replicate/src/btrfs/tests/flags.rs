@@ -69,3 +69,30 @@ fn a_locked_top_directory_keeps_a_volume_neither_from_its_demotion_nor_from_bein
     lock();
     master.backend.destroy(V, &crate::Destroy::Everything).expect("destroy");
 }
+
+#[test]
+fn an_earlier_snapshot_has_its_own_flags_on_a_later_replica() {
+    let disk = Disk::new(256);
+    let (master, live) = Node::master(&disk, "master");
+    let replica = Node::new(&disk, "replica");
+    let chattr = |flags: IFlags| {
+        let file = File::open(live.join("log")).expect("open");
+        crate::fs::flags::set(file, IFlags::NODUMP, flags).expect("chattr");
+    };
+    fs::write(live.join("log"), "a").expect("write");
+    chattr(IFlags::NODUMP);
+    let earlier = master.take(1).expect("a change").guid;
+    chattr(IFlags::empty());
+    let newest = master.take(2).expect("a change").guid;
+    let (header, bytes) = master.stream(None);
+    replica.backend.receive(&header, 0, &mut bytes.as_slice()).expect("receive");
+
+    let header = master.backend.plan_history(V, &[newest], earlier).expect("plan");
+    let mut bytes = Vec::new();
+    master.backend.send(&header, 0, &mut bytes).expect("send");
+    let to = crate::Destination::Line;
+    replica.backend.receive_history(&header, &to, &mut bytes.as_slice()).expect("receive");
+    let copy = replica.backend.volume(V).expect("volume").snapshot_path(&earlier);
+    let flags = ioctl_getflags(File::open(copy.join("log")).expect("open")).expect("get");
+    assert!(flags.contains(IFlags::NODUMP), "{flags:?}");
+}
