@@ -199,8 +199,6 @@ async fn moved(mesh: &mut Mesh) -> Result<()> {
     let VolumeReply::Changed(VolumeChanged { snapshot: Some(snapshot), .. }) = taken else {
         anyhow::bail!("no snapshot: {taken:?}");
     };
-    // A sixtieth of the time for which all are kept: the new copy's first one would else stand for it.
-    tokio::time::sleep(Duration::from_secs(7)).await;
     std::fs::remove_file(&note)?;
     client.volume(&VolumeRequest::Snapshot { volume: volume.clone() }, |_| {}).await?;
 
@@ -215,9 +213,9 @@ async fn moved(mesh: &mut Mesh) -> Result<()> {
         .await?
         .events
         .iter()
-        .any(|e| e.kind == "copy.archived")
+        .any(|e| e.kind == "copy.discarded")
     {
-        ensure!(since(began) < flocker_chaos::millis(PATIENCE), "it is not kept for its past");
+        ensure!(since(began) < flocker_chaos::millis(PATIENCE), "the old copy stays");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let mut read = Vec::new();

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `volume` | the reconcile loop of volumes, with failover and handover |
 //! | `service` | stateless services, images, health and updates |
+//! | `history` | copies earlier snapshots and branches to the replicas that lack them |
 //! | `diagnosis` | the reports of the nodes, and the status that is built from them |
 //! | `admission` | keeps single commands away from a project that an operation has |
 //! | `catalog`, `network`, `secrets` | reading snapshots; the network between containers; setting secrets |
@@ -20,7 +21,7 @@
 //! ```layers
 //! admission diagnosis
 //! volume
-//! service
+//! history service
 //! catalog network secrets
 //! context
 //! state
@@ -34,6 +35,7 @@ pub mod admission;
 pub mod catalog;
 pub mod context;
 pub mod diagnosis;
+pub mod history;
 pub mod names;
 pub mod network;
 pub mod node;

@@ -378,6 +378,12 @@ pub struct Inventory {
     pub more: bool,
     /// Branches.
     pub branches: Vec<BranchInventory>,
+    /// The snapshots in them, but for their newest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub in_branches: Vec<Guid>,
+    /// The last snapshot of each epoch that the main line has passed through, held or not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub epoch_ends: Vec<flocker_replicate::Ancestor>,
     /// The room that it takes there.
     pub usage: Usage,
     /// The space that it took when it was last measured.

@@ -12,6 +12,7 @@ use flocker_routes_core::sites::StoredRule;
 
 mod family;
 
+use crate::history::{Deletion, Shortfall};
 use crate::images::ImageReport;
 use crate::lifecycle::schedule;
 use crate::lost_copies::LostCopy;
@@ -48,6 +49,9 @@ annotations! {
     /// and the id of the backup once that is in the volume.
     BACKUP_RESTORE: "backup/restore/" VolumeId => Option<String>, JSON,
         "the volume starts no service until its restore is repeated";
+    /// A snapshot or a branch that a user has deleted, by its id.
+    DELETED_HISTORY: "deleted-history/" (VolumeId, String) => Deletion, JSON,
+        "a node that missed the deletion may bring it back";
     /// The revision whose container was stopped through Docker on that node.
     DOCKER_STOP: "docker-stop/" (ServiceId, StoreId) => u64, TEXT, "the service starts again";
     /// Present once `flocker sync` has carried a file from or to this member.
@@ -57,6 +61,9 @@ annotations! {
     /// Each source has its own key, so that the order of two handovers does not depend on clocks.
     HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
         "an interrupted move of the member is not resumed";
+    /// The earlier snapshots and the branches which that node has, and some replica lacks.
+    HISTORY_SHORTFALLS: "history-shortfalls/" (VolumeId, StoreId) => Vec<Shortfall>, JSON,
+        "removing that node needs --force until it has replaced the record";
     /// The round of generations in which a node has last set out to replace the volume's member.
     REPLACEMENT_ROUND: "replacement-round/" (VolumeId, StoreId) => u16, TEXT, IGNORED;
     /// The id of the node on which a replaced member must start without data.

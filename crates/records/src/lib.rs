@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `annotations` | typed keys for the values that the released records have no field for |
 //! | `lifecycle`, `updates`, `instance` | whether a service is to run, how far its update has come, and the life of one instance |
+//! | `history` | which snapshots and branches were deleted, and which only one node has |
 //! | `spec_hash` | what a service is wanted as |
 //! | `ensembles`, `groups`, `generations`, `primaries`, `mirrors` | services that replicate one another or share a volume |
 //! | `route_changes` | which rules to store with a change of routes, and what to tell the user |
@@ -18,6 +19,7 @@ pub mod docker_stops;
 pub mod ensembles;
 pub mod generations;
 pub mod groups;
+pub mod history;
 pub mod host_paths;
 pub mod images;
 pub mod instance;

@@ -1,11 +1,12 @@
-//! Deletes a snapshot or a branch on every node that has it. A node that does not answer keeps it,
-//! and the result names that node.
+//! Deletes a snapshot or a branch on every node that has it. A node that does not answer is named in the
+//! result, and completes the deletion when it is back.
 
 use std::sync::Arc;
 
 use flocker_agent::catalog::inventory;
 use flocker_agent::catalog::selector::{self, Catalog, Known, Timing, choose};
 use flocker_agent::context::lookup::{find_volume, master};
+use flocker_agent::history::record_deletion;
 use flocker_agent::rpc::SnapshotCommand;
 use flocker_agent::state::snapshot_names;
 use flocker_api::{ApiError, ErrorCode, Progress, VolumeChanged};
@@ -74,6 +75,9 @@ pub async fn drop_branch(
         };
         operations::run_on(cx, *node, order, progress).await?;
     }
+    if let Some((_, newest)) = all.iter().max_by_key(|(_, it)| it.tip.head) {
+        record_deletion(cx, spec.spec.id, newest.tip.guid, until);
+    }
     let text = format!("branch {branch} of {volume} was dropped on {}", nodes.join(", "));
     Ok(VolumeChanged { warnings, ..changed(volume, text) })
 }
@@ -137,6 +141,7 @@ pub async fn remove_snapshot(
         let text = format!("snapshot {name} of {volume} was not removed: {}", warnings.join("; "));
         return Err(ApiError::new(ErrorCode::Busy, text).hint("try again after the next snapshot"));
     }
+    record_deletion(cx, id, known.info.guid, None);
     if !own_names.is_empty() {
         naming::store(cx, own_names.iter().map(|name| snapshot_names::remove(id, name)).collect())?;
     }
@@ -168,7 +173,7 @@ fn on_the_line(
 fn may_stay(catalog: &Catalog, name_of: impl Fn(StoreId) -> Name) -> Vec<String> {
     let warn = |node: &StoreId| {
         let node = name_of(*node);
-        format!("{node} is not responding and may still have it: repeat this once {node} is back")
+        format!("{node} is not responding and keeps its copy until it is back")
     };
     catalog.silent.iter().map(warn).collect()
 }

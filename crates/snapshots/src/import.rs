@@ -374,7 +374,17 @@ impl Session {
         };
         let (volume, mut undone) = (self.volume.id, on_disk(&self.root, undo).await);
         if let (Ok(()), Some(branch)) = (&undone, self.kept) {
-            undone = blocking(&self.cx, move |backend| backend.drop_branch(volume, &branch)).await;
+            let dropped = blocking(&self.cx, move |backend| {
+                let found = backend.branches(volume)?.into_iter().find(|it| it.name == branch);
+                backend.drop_branch(volume, &branch)?;
+                Ok(found.and_then(|mut it| it.snapshots.pop()))
+            });
+            // The replicas may have copied it meanwhile.
+            undone = dropped.await.map(|tip| {
+                if let Some(tip) = tip {
+                    flocker_agent::history::record_deletion(&self.cx, volume, tip.guid, None);
+                }
+            });
         }
         if let Err(error) = undone {
             tracing::warn!(volume = %self.volume.name, %error, "cannot clean up after a failed import");

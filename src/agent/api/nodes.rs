@@ -16,7 +16,7 @@ use flocker_gossip::model::{
     Availability, Failover, LabelKey, NodeSpec, Placement, Removal, VolumeSpec, Voters,
 };
 use flocker_placement::voters::MIN_VOTERS;
-use flocker_records::host_paths;
+use flocker_records::{history, host_paths};
 
 use super::AgentOperations;
 use crate::api::{
@@ -209,6 +209,19 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
     }
     for (service, _) in flocker_agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
         outcome.needs_force.push(format!("no other live node has the image of service {service}"));
+    }
+    for volume in view.volumes().map(|listed| &listed.spec) {
+        let lost = Vec::from_iter(history::only_copies(view, volume.id, spec.store)).join(", ");
+        if lost.is_empty() {
+            continue;
+        }
+        let text = format!("{} has the only copy of {lost} of volume {}", spec.name, volume.name);
+        if volume.policy.trash.is_some() {
+            outcome.means.push(format!("{text}, which is in the trash"));
+        } else {
+            let drain = format!("flocker node drain {} --for-removal", spec.name);
+            outcome.needs_force.push(format!("{text} (while it is up, '{drain}' copies that)"));
+        }
     }
     let nodes: Vec<NodeInfo> = view.nodes().map(|node| info(cx, &node.spec)).collect();
     if may_be_cut_off_from(spec.store, &nodes) {

@@ -1,5 +1,6 @@
 //! Moves, drains and rebalancing, on whole agents.
 
+mod history;
 mod host_paths;
 mod migration;
 mod placement;

@@ -126,6 +126,7 @@ impl Agent {
         self.supervisor.spawn("heap", maintenance::heap::run);
         self.spawn("pool", |cx, stop| maintenance::space::watch_pool(cx.shared(), stop));
         self.spawn("sizes", |cx, stop| maintenance::space::measure_volumes(cx.shared(), stop));
+        self.spawn("history", |cx, stop| flocker_agent::history::run(cx.shared(), stop));
         self.spawn("event sharing", |cx, stop| {
             maintenance::event_history::share(cx.shared(), stop)
         });

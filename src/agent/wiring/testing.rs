@@ -280,10 +280,7 @@ impl TestCluster {
 
     /// Ends a task on all nodes, for a test that does its work by hand.
     pub(crate) fn stop_task(&self, name: &str) {
-        for supervisor in self.nodes.iter().map(|node| &node.agent.supervisor) {
-            assert!(supervisor.states().iter().any(|task| task.name == name), "no task '{name}'");
-            supervisor.abort(name);
-        }
+        self.nodes.iter().for_each(|node| node.stop_task(name));
     }
 
     /// Deploys a Compose file through the first node, and waits until every map has it.
@@ -330,6 +327,13 @@ impl Drop for TestNode {
 }
 
 impl TestNode {
+    /// Ends one of its tasks.
+    pub(crate) fn stop_task(&self, name: &str) {
+        let supervisor = &self.agent.supervisor;
+        assert!(supervisor.states().iter().any(|task| task.name == name), "no task '{name}'");
+        supervisor.abort(name);
+    }
+
     /// A client of its socket.
     pub(crate) fn client(&self) -> Client {
         Client::new(self.directory.path().join("api.sock"), WAIT_TIMEOUT)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flocker_api::ApiError;
 use flocker_base::{Head, StoreId, VolumeId};
-use flocker_replicate::{BackendError, Guid, SnapshotInfo};
+use flocker_replicate::{Ancestor, BackendError, BranchInfo, Guid, SnapshotInfo};
 use flocker_tasks::spawn_blocking;
 use tokio::task::JoinSet;
 
@@ -51,6 +51,8 @@ pub async fn own(
         if before.is_some() {
             return Ok(Inventory { snapshots, more, ..Inventory::default() });
         }
+        let in_branches = before_tips(&branches);
+        let epoch_ends = epoch_ends(&backend.lineage(volume)?);
         let branches = branches.into_iter().filter_map(|branch| {
             Some(BranchInventory {
                 tip: branch.snapshots.last()?.clone(),
@@ -63,7 +65,16 @@ pub async fn own(
         let usage = backend.usage(volume)?;
         let storage = backend.outside_pool(volume).unwrap_or(backend);
         let not_replicated = storage.not_replicated().iter().map(ToString::to_string).collect();
-        Ok(Inventory { snapshots, more, branches, usage, not_replicated, ..Inventory::default() })
+        Ok(Inventory {
+            snapshots,
+            more,
+            branches,
+            in_branches,
+            epoch_ends,
+            usage,
+            not_replicated,
+            ..Inventory::default()
+        })
     });
     let read = read.await.map_err(|e| ApiError::internal(e.to_string()))?;
     let held = read.map_err(|e| ApiError::internal(e.to_string()))?;
@@ -71,6 +82,18 @@ pub async fn own(
     let snapshot_error = progress.and_then(|it| it.snapshot_error);
     let (check, space) = (cx.volumes.verification.of(volume), cx.health.space.volume(volume));
     Ok(Inventory { space, snapshot_error, check, ..held })
+}
+
+/// The snapshots of these branches, but for the newest of each.
+fn before_tips(branches: &[BranchInfo]) -> Vec<Guid> {
+    let own = branches.iter().filter(|it| it.name != flocker_replicate::PREVIOUS_STORAGE);
+    own.flat_map(|it| it.snapshots.iter().rev().skip(1)).map(|it| it.guid).take(PAGE).collect()
+}
+
+/// The last snapshot of each epoch, which stands for all before it.
+fn epoch_ends(lineage: &[Ancestor]) -> Vec<Ancestor> {
+    let epochs = lineage.chunk_by(|one, next| one.head.epoch == next.head.epoch);
+    epochs.filter_map(|epoch| epoch.last().copied()).collect()
 }
 
 /// Leaves the newest page of those before this one, the newest first. Answers whether more follow.
@@ -151,7 +174,12 @@ pub async fn snapshots(
     all_of(cx, node, volume).await.map(|holding| holding.snapshots)
 }
 
-async fn all_of(cx: &Arc<Context>, node: StoreId, volume: VolumeId) -> Result<Inventory, ApiError> {
+/// All that one node has.
+pub(crate) async fn all_of(
+    cx: &Arc<Context>,
+    node: StoreId,
+    volume: VolumeId,
+) -> Result<Inventory, ApiError> {
     let mut all = page(cx, node, volume, None).await?;
     while all.more && all.snapshots.len() < MAX_SNAPSHOTS {
         let before = all.snapshots.last().map(|info| info.head);

@@ -33,8 +33,8 @@ pub enum StepError {
     Lease(#[from] LeaseError),
     #[error("a surplus replica cannot be removed yet: {0}")]
     Kept(String),
-    #[error("{0}")]
-    Archived(String),
+    #[error("it has the only copy of {0}")]
+    Uncopied(String),
     #[error("the age of its snapshots is unknown: no other node has confirmed the time")]
     TimeUnproven,
     #[error("the volume stays here until another node has all its data: {0}")]

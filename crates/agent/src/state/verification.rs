@@ -27,9 +27,6 @@ const MAX_RECORD: usize = 32 * 1024 * 1024;
 pub struct VerificationState {
     path: PathBuf,
     known: Mutex<BTreeMap<VolumeId, CopyCheck>>,
-    /// Those that stay for their past alone, each with its newest snapshot, which was once seen on its master's line.
-    /// The master prunes that one some day, and could not say then that it is no tail.
-    pub(crate) archives: Notes,
     /// Those that are being cloned from another volume's snapshot, and that no map knows yet.
     pub clones: Notes,
     /// Those compared from here of which some copy was left damaged, each with the snapshot that was compared.
@@ -56,7 +53,6 @@ impl VerificationState {
         Ok(Self {
             path,
             known: Mutex::new(known),
-            archives: Notes::open(folder.join("archives"))?,
             clones: Notes::open(folder.join("clones"))?,
             unmended: Notes::open(folder.join("unmended"))?,
             looks: Mutex::default(),

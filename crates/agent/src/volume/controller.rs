@@ -50,8 +50,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const KEPT_RETRY: Duration = Duration::from_secs(60);
 /// The same while the time is not confirmed, as just after a start.
 const UNPROVEN_RETRY: Duration = Duration::from_secs(2);
-/// The same if it stays for its older snapshots: they go by the hour.
-const ARCHIVE_RETRY: Duration = Duration::from_secs(3600);
+/// The same while other replicas are copying its snapshots and branches.
+const UNCOPIED_RETRY: Duration = Duration::from_secs(10);
 
 /// What the outcome of a step counts for.
 #[derive(Clone, Copy, Debug)]
@@ -210,14 +210,9 @@ impl Controller {
                 tracing::debug!(%volume, %error, "keeping a surplus replica for now");
                 self.kept.insert(volume, self.cx.now() + UNPROVEN_RETRY);
             }
-            Err(StepError::Archived(why)) => {
-                tracing::debug!(
-                    %volume,
-                    why,
-                    again_in = ?ARCHIVE_RETRY,
-                    "keeping a surplus replica as an archive"
-                );
-                self.kept.insert(volume, self.cx.now() + ARCHIVE_RETRY);
+            Err(error @ StepError::Uncopied(_)) => {
+                tracing::debug!(%volume, %error, "keeping a surplus replica for now");
+                self.kept.insert(volume, self.cx.now() + UNCOPIED_RETRY);
             }
             Err(error) => {
                 if matches!(error, StepError::NotGivenUp(_)) {

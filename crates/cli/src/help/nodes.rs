@@ -49,8 +49,9 @@ state: to reuse the machine, move its state directory away and join it as a new 
 
 Use this command for a node that is permanently lost or was stolen. A node that is only down \
 rejoins automatically. To remove a live node, stop its agent first, which moves its services to \
-other nodes. --force removes a node even if it is live, is the master of a volume, or has a vote \
-that a volume needs to keep a master. It may also be needed on a node that reaches no majority.
+other nodes. --force removes a node even if it is live, is the master of a volume, has the only \
+copy of a snapshot or a branch, or has a vote that a volume needs to keep a master. It may also \
+be needed on a node that reaches no majority.
 
 Nodes hold the certificate authority's key, so a compromised node may be able to readmit itself: \
 see docs/SECURITY.md.

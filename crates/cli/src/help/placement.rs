@@ -7,7 +7,8 @@ use super::page;
 pub(crate) const NODE_DRAIN: &str = "\
 Moves all services off the nodes and waits until they are empty (10 minutes, or --timeout). \
 Services with a volume make a planned move; others start elsewhere before they stop. The nodes \
-keep their replicas, votes and global services, and still forward requests.
+keep their replicas, votes and global services, and still forward requests. With --for-removal, \
+replicas and votes move too, and the drain ends when other nodes have all snapshots and branches.
 
 If a service cannot be placed elsewhere, the command reports it and changes nothing. Otherwise \
 the nodes are marked, and the drain continues even if the command exits. The mark persists across \

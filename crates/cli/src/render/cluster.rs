@@ -194,13 +194,17 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, report: &StatusReport,
         let [live, snapshots] = [space.live_bytes, space.snapshot_bytes].map(values::bytes);
         let _ = writeln!(text, "      {live} of data, {snapshots} in snapshots");
     }
+    let mut branches = std::collections::BTreeMap::<_, Vec<&str>>::new();
     for branch in &volume.branches {
+        branches.entry((&branch.name, branch.head)).or_default().push(branch.node.as_str());
+    }
+    for ((name, head), nodes) in branches {
         let _ = writeln!(
             text,
             "      branch on {}: {} up to {}",
-            branch.node,
-            values::clean(&branch.name),
-            or_unknown(branch.head.as_ref())
+            nodes.join(", "),
+            values::clean(name),
+            or_unknown(head.as_ref())
         );
     }
 }

@@ -117,7 +117,9 @@ pub(crate) fn volumes_with(
         if style.wide {
             let voters: Vec<&str> = volume.voters.iter().map(flocker_base::Name::as_str).collect();
             row.push(Cell::new(voters.join(" ")));
-            row.push(Cell::new(volume.branches.len()).set_alignment(CellAlignment::Right));
+            let branches: std::collections::BTreeSet<_> =
+                volume.branches.iter().map(|branch| &branch.name).collect();
+            row.push(Cell::new(branches.len()).set_alignment(CellAlignment::Right));
             row.push(Cell::new(volume.id));
         }
         table.add_row(row);

@@ -147,7 +147,12 @@ fn about_replicas(sources: &Sources, volume: &VolumeStatus) -> Vec<Finding> {
         found.push(late.caused_by(causes));
     }
     // The operator asked for the branch before a rollback.
-    for branch in volume.branches.iter().filter(|branch| !branch.name.starts_with("before-")) {
+    let mut branches =
+        Vec::from_iter(volume.branches.iter().filter(|branch| !branch.name.starts_with("before-")));
+    // Every replica gets a copy. The one warning stays with the node that a tail is named after.
+    branches.sort_by_key(|it| (&it.name, !it.name.starts_with(&format!("tail-{}-", it.node))));
+    branches.dedup_by_key(|it| it.name.clone());
+    for branch in branches {
         let text = format!(
             "volume {name}: branch {} on {} holds unreplicated writes",
             branch.name, branch.node

@@ -28,8 +28,10 @@ use flocker_records::{host_paths, local_data};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
+mod history;
 mod removal;
 
+use self::history::{HISTORY, Handover};
 use super::placement::shown;
 use crate::context::MoveContext;
 use crate::migration::estimate;
@@ -219,7 +221,9 @@ fn preview(cx: &Context, nodes: &BTreeSet<StoreId>, mark: Availability) -> Previ
                 } else {
                     report.obstacles.push(format!("{name} cannot move: {why}"));
                 }
-                stuck.extend([REPLICA, VOTE, IMAGE].map(|kind| (volume.name.clone(), kind)));
+                stuck.extend(
+                    [REPLICA, VOTE, IMAGE, HISTORY].map(|kind| (volume.name.clone(), kind)),
+                );
                 stuck.insert((name, ""));
             }
         }
@@ -298,6 +302,7 @@ impl Watch<'_> {
     /// Waits until only what is `stuck` remains.
     async fn until_empty(&self, stuck: &Stuck, within: Duration) -> Result<(), ApiError> {
         let (cx, mut before, mut done) = (self.cx, Remaining::new(), 0);
+        let mut history = Handover::default();
         loop {
             if let Some(node) =
                 self.nodes.iter().find(|it| availability(&cx.map_view(), **it) != self.mark)
@@ -310,7 +315,14 @@ impl Watch<'_> {
                 return Err(ApiError::new(ErrorCode::Busy, text));
             }
             let (mut now, silent) = self.remaining().await;
-            now.retain(|(name, _, kind), _| !stuck.contains(&(name.clone(), *kind)));
+            let can_leave = |(name, _, kind): &(Name, StoreId, &'static str)| {
+                !stuck.contains(&(name.clone(), *kind))
+            };
+            now.retain(|key, _| can_leave(key));
+            if self.mark == Availability::Retired && now.is_empty() && silent.is_empty() {
+                now = Box::pin(history.remaining(cx, self.nodes)).await;
+                now.retain(|key, _| can_leave(key));
+            }
             let total =
                 done + before.len() + now.keys().filter(|it| !before.contains_key(it)).count();
             // A node that did not answer may still have what it had.

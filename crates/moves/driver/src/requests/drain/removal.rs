@@ -7,7 +7,7 @@ use flocker_base::{Name, StoreId};
 use flocker_placement::drain::{Hazard, Loss, leftover};
 use flocker_placement::moves::Cluster;
 
-use super::{Preview, REPLICA, VOTE, listed};
+use super::{HISTORY, Preview, REPLICA, VOTE, listed};
 
 /// The cluster already has the drain's marks and moves.
 pub(super) fn examine(
@@ -38,7 +38,7 @@ pub(super) fn examine(
                 }
             }
             Err(hazard) => {
-                preview.stuck.extend([REPLICA, VOTE].map(|kind| (name.clone(), kind)));
+                preview.stuck.extend([REPLICA, VOTE, HISTORY].map(|kind| (name.clone(), kind)));
                 if !is_trashed {
                     let (why, remedy) = explain(cx, &hazard, nodes);
                     preview.report.obstacles.push(format!("volume {name} {why}"));
