@@ -10,6 +10,7 @@ pub(crate) mod data;
 pub(crate) mod dns;
 pub(crate) mod expected;
 pub(crate) mod floating;
+pub(crate) mod kept_history;
 pub(crate) mod machines;
 pub(crate) mod members;
 pub(crate) mod pair;
@@ -33,6 +34,8 @@ pub(crate) enum Check {
     NoDataLost,
     /// What a failover or a command has replaced is still in a snapshot or a branch.
     LostWritesKept,
+    /// Earlier snapshots and branches outlast drains, removals and the replicas that repair drops.
+    HistoryKept,
     /// No unforced command stops a member that a majority needs.
     MajorityKept,
     /// A member runs, and starts again, whatever happens to other nodes.

@@ -11,12 +11,13 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::checks::pair;
+use crate::checks::{kept_history, pair};
 use crate::machine::Machine;
 use crate::machine::containers::Container;
 
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 const TICKS_PER_REPLICATION: u64 = 6;
+const TICKS_PER_CENSUS: u64 = 40;
 
 static MACHINES: Mutex<Vec<&'static Machine>> = Mutex::new(Vec::new());
 
@@ -43,6 +44,9 @@ pub(crate) async fn run() {
         crate::checks::dns::tick();
         if tick.is_multiple_of(TICKS_PER_REPLICATION) {
             pair::replicate();
+        }
+        if tick.is_multiple_of(TICKS_PER_CENSUS) {
+            kept_history::take_census();
         }
         sleep(TICK).await;
     }

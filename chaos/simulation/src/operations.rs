@@ -112,7 +112,10 @@ impl Command {
         let report = Report { number, text, outcome, code: Some(code), stdout, stderr };
         history().end(number, outcome, &report.error().unwrap_or("ok".to_owned()));
         match outcome {
-            Outcome::Done => drop(tokio::spawn(watch.verify(report.output()))),
+            Outcome::Done => {
+                crate::checks::kept_history::on_success(number);
+                tokio::spawn(watch.verify(report.output()));
+            }
             Outcome::Refused => {
                 history().refused_releases.extend(self.release.map(|it| (self.project, it)));
                 watch.verify_refusal();

@@ -10,7 +10,9 @@ pub(crate) mod plan;
 mod schedule;
 
 use crate::checks::settled::{self, is_quiet};
-use crate::checks::{Check, data, dns, expected, floating, machines, members, together};
+use crate::checks::{
+    Check, data, dns, expected, floating, kept_history, machines, members, together,
+};
 use crate::cluster::{self, within};
 use crate::faults::lasting;
 use crate::history::history;
@@ -79,6 +81,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
 async fn verify_all(status: &Status) -> Result<Vec<usize>, String> {
     let nodes: Vec<_> = settled::members(status).iter().map(|machine| machine.index).collect();
     data::verify(&nodes);
+    kept_history::verify(&nodes);
     // A drained node serves no address, and neither has an election without three nodes.
     if !expected::is_short_of_nodes(status) {
         floating::is_settled().await?;
