@@ -243,11 +243,6 @@ fn head(text: &str) -> Option<Head> {
     Some(Head::new(epoch, seq.parse().ok()?))
 }
 
-/// The last millisecond of a time or an age.
-pub fn moment(text: &str, now: WallTime) -> Option<WallTime> {
-    Moment::parse(text, now).map(|moment| moment.end)
-}
-
 /// A moment as people write it, in UTC.
 pub fn format_time(at: WallTime) -> String {
     let since = Duration::from_millis(at.as_millis());
