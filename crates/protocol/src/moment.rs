@@ -29,7 +29,7 @@ impl Zone {
         let millis = i64::try_from(at.as_millis()).unwrap_or(i64::MAX);
         let timestamp = Timestamp::from_millisecond(millis).unwrap_or(Timestamp::MAX);
         let form = if self == Self::default() { "%F %T UTC" } else { "%F %T %:z" };
-        timestamp.to_zoned(self.0.to_time_zone()).strftime(form).to_string()
+        timestamp.to_zoned_datetime(self.0.to_time_zone()).strftime(form).to_string()
     }
 }
 
