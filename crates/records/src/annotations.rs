@@ -1,9 +1,12 @@
 //! The families of annotations that the controllers use: the key of each, its encoding, and what happens if a
 //! value cannot be read. A feature declares its own in the same way. Keys and encodings are stored, and never change.
 
+use std::collections::BTreeMap;
+
 use flocker_base::{Epoch, Name, ServiceId, StoreId, VolumeId};
 use flocker_model::{BundleId, SecretName};
 use flocker_network::Range;
+use flocker_placement::host_paths::read_only;
 use flocker_plan::deploy::project::history::History;
 pub use flocker_plan::model::Unreadable;
 use flocker_protocol::backup::Policy;
@@ -64,6 +67,8 @@ annotations! {
     /// The earlier snapshots and the branches which that node has, and some replica lacks.
     HISTORY_SHORTFALLS: "history-shortfalls/" (VolumeId, StoreId) => Vec<Shortfall>, JSON,
         "removing that node needs --force until it has replaced the record";
+    /// What the node has in each host path that the service reads.
+    HOST_FILES: "host-files/" (ServiceId, StoreId) => BTreeMap<String, read_only::Report>, JSON, IGNORED;
     /// The round of generations in which a node has last set out to replace the volume's member.
     REPLACEMENT_ROUND: "replacement-round/" (VolumeId, StoreId) => u16, TEXT, IGNORED;
     /// The id of the node on which a replaced member must start without data.

@@ -5,14 +5,10 @@ use std::collections::BTreeMap;
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_model::ServiceSpec;
-use flocker_placement::host_paths::read_only::{Report, Reports};
+use flocker_placement::host_paths::read_only::Reports;
 use flocker_plan::model::{Decode as _, host_paths_of};
 
-use crate::annotations::{Codec, Family, IGNORED};
-
-/// What the node has in each host path that the service reads.
-pub const HOST_FILES: Family<(flocker_base::ServiceId, StoreId), BTreeMap<String, Report>> =
-    Family::new("host-files/", Codec::JSON, IGNORED);
+use crate::annotations::HOST_FILES;
 
 /// Sorted, and empty if no service of the volume is pinned.
 pub fn of_volume(view: &MapView, volume: VolumeId) -> Vec<String> {

@@ -429,8 +429,8 @@ pub trait Backend: Send + Sync + Debug {
     /// Allows snapshots that release 0.1 cannot receive. Call it when no such node is left.
     fn enable_current_format(&self) {}
 
-    /// Checks that the volume's record and its live folder are still there, without reading any data. Returns the
-    /// newest snapshot from which its files descend, which may have been deleted by hand.
+    /// Checks that the volume's record, its live folder and its split log are still there, without reading any data.
+    /// Returns the newest snapshot from which its files descend, which may have been deleted by hand.
     ///
     /// # Errors
     /// [`BackendError::NoVolume`] or [`BackendError::Damaged`] if something is lost. Any other error proves nothing.
@@ -459,7 +459,8 @@ pub trait Backend: Send + Sync + Debug {
     }
 
     /// Gives up a live folder that is missing or was replaced, so that the volume can be used at its newest snapshot.
-    /// What has taken the folder's place is kept. Does nothing if the folder is in order.
+    /// What has taken the folder's place is kept. If a split log is lost, the folder's files become a branch.
+    /// Does nothing if both are in order.
     ///
     /// # Errors
     /// [`BackendError::Damaged`] if more is lost, or what the disk said.

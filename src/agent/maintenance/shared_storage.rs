@@ -38,12 +38,6 @@ fn judge(before: Option<&Verdict>, outcome: Result<(), String>) -> Verdict {
 }
 
 pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
-    let host_paths =
-        flocker_agent::context::host_paths::read_only::watch(Arc::clone(&cx), stop.clone());
-    tokio::try_join!(host_paths, watch(cx, stop)).map(drop)
-}
-
-async fn watch(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut verdicts = BTreeMap::new();
     while let Some(checked) = stop.run_until_cancelled(check(&cx, &mut verdicts)).await {
         checked?;

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result};
+use flocker_agent::context::host_paths::read_only;
 use flocker_agent::node::certificate;
 use flocker_agent::node::control_plane::ControlPlane;
 use flocker_agent::service::deadlines::{self, Fencing};
@@ -137,6 +138,7 @@ impl Agent {
         self.spawn("shared storage", |cx, stop| {
             maintenance::shared_storage::run(cx.shared(), stop)
         });
+        self.spawn("host paths", |cx, stop| read_only::watch(cx.shared(), stop));
         self.spawn("acme", |cx, stop| flocker_routes::acme::run(Arc::clone(&cx.routing), stop));
         self.spawn("dns", |cx, stop| flocker_routes::dns::run(Arc::clone(&cx.routing), stop));
         self.spawn("clock", |cx, stop| {

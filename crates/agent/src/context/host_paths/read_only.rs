@@ -11,7 +11,8 @@ use flocker_gossip::model::ServiceSpec;
 use flocker_placement::host_paths::Survey;
 use flocker_placement::host_paths::read_only::{Report, Reports};
 use flocker_plan::model::Decode as _;
-use flocker_records::host_paths::{HOST_FILES, lacking_for_volume, reports};
+use flocker_records::annotations::HOST_FILES;
+use flocker_records::host_paths::{lacking_for_volume, reports};
 use tokio_util::sync::CancellationToken;
 
 use super::{ASK_TIMEOUT, candidates, survey};
