@@ -279,11 +279,11 @@ async fn a_container_keeps_its_files_until_its_layer_key_changes() {
     nothing_is_left(&dockerd, &folder).await;
     drop(engine);
     let engine = dockerd.engine(folder.path());
-    engine.retain_layers(&|_| Some(vec!["a".to_owned()]));
+    engine.layers().expect("it keeps layers").retain(&|_| Some(vec!["a".to_owned()]));
     assert_eq!(run(&engine, "a").await, "xnewxx");
     assert_eq!(run(&engine, "b").await, "xnew");
     nothing_is_left(&dockerd, &folder).await;
-    engine.retain_layers(&|_| None);
+    engine.layers().expect("it keeps layers").retain(&|_| None);
     assert_eq!(run(&engine, "b").await, "xnew");
     nothing_is_left(&dockerd, &folder).await;
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,6 +14,8 @@ use tokio::sync::{broadcast, mpsc, watch};
 
 use super::exec::Output;
 use super::holds::Holds;
+use super::layer::Layers;
+use super::layer::fake::FakeLayers;
 use super::{
     Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LogQuery,
     Order, Stats, Stop,
@@ -50,6 +52,7 @@ pub struct FakeEngine {
     state: Mutex<State>,
     exits: broadcast::Sender<Exit>,
     changed: watch::Sender<()>,
+    layers: OnceLock<FakeLayers>,
     docker_stops: watch::Sender<BTreeSet<ServiceId>>,
 }
 
@@ -82,8 +85,20 @@ impl FakeEngine {
             state: Mutex::default(),
             exits: broadcast::channel(256).0,
             changed: watch::Sender::new(()),
+            layers: OnceLock::new(),
             docker_stops: watch::Sender::default(),
         }
+    }
+
+    /// From now on each container that starts has a writable layer below this directory.
+    pub fn keep_layers(&self, directory: std::path::PathBuf) {
+        self.layers.get_or_init(|| FakeLayers::new(directory));
+    }
+
+    /// The writable layer of a running instance.
+    #[must_use]
+    pub fn layer_of(&self, instance: ServiceId) -> std::path::PathBuf {
+        self.layers.get().and_then(|layers| layers.directory(instance)).expect("it has a layer")
     }
 
     /// The next `times` calls of this operation fail.
@@ -161,6 +176,9 @@ impl FakeEngine {
 
     fn end(&self, service: ServiceId, how: Ended, asked: bool) -> Result<Exit, EngineError> {
         let ended = self.state().services.remove(&service);
+        if let Some(layers) = self.layers.get() {
+            layers.exit(service);
+        }
         let instance = ended.ok_or(EngineError::NotHere { service })?.instance;
         let (volume, epoch, pid) = (instance.volume, instance.epoch, instance.pid);
         let exit = Exit { service, volume, epoch, pid, how, asked };
@@ -204,6 +222,9 @@ impl Engine for FakeEngine {
             let reason = format!("cannot run {NO_SUCH_PROGRAM}: no such file");
             return Err(EngineError::Start { name: launch.name.clone(), reason });
         }
+        if let Some(layers) = self.layers.get() {
+            layers.start(launch).expect("it creates a directory");
+        }
         let mut state = self.state();
         state.started += 1;
         let port = u16::try_from(20_000 + state.started % 10_000).unwrap_or(20_000);
@@ -235,6 +256,10 @@ impl Engine for FakeEngine {
 
     async fn prepare(&self, _launch: &Launch) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    fn layers(&self) -> Option<&dyn Layers> {
+        Some(self.layers.get()?)
     }
 
     async fn instances(&self) -> Vec<Instance> {

@@ -54,6 +54,7 @@ cfg_if::cfg_if! {
         mod health;
         mod holds;
         pub mod launch;
+        pub mod layer;
         pub mod layout;
         pub mod mark;
         pub mod oom;
@@ -361,9 +362,10 @@ pub trait Engine: Send + Sync {
         None
     }
 
-    /// Deletes the files of exited containers, except those whose [`docker::label::LAYER`] is listed for
-    /// their service. Blocks.
-    fn retain_layers(&self, _wanted: &dyn Fn(ServiceId) -> Option<Vec<String>>) {}
+    /// The writable layers of its containers, if it keeps any.
+    fn layers(&self) -> Option<&dyn layer::Layers> {
+        None
+    }
 
     /// Runs a command in the service's place: with its environment and in its folder, or in its
     /// container. It is frozen and ends with the service, and is killed when the deadline is over.

@@ -22,8 +22,9 @@ use tokio::task::JoinSet;
 use super::cgroup::{self, Cgroup, Cgroups};
 use super::docker::attachment::ContainerNetwork;
 use super::docker::gc::Collector;
-use super::docker::{self, layer_usage, writable_layer};
+use super::docker::{self, layer_usage};
 use super::exec::{Overrides, Process, Session};
+use super::layer::Layers;
 use super::log::{self, Journal};
 use super::record::{Record, boot_id};
 use super::secrets::Secrets;
@@ -38,6 +39,7 @@ mod attach;
 mod config;
 mod docker_stops;
 mod exec;
+mod layers;
 mod logs;
 mod ready;
 mod standby;
@@ -73,6 +75,7 @@ pub(super) struct Inner {
     secrets: Secrets,
     services: Mutex<BTreeMap<ServiceId, Slot>>,
     standing: standby::Standing,
+    staging: layers::Staging,
     journals: Mutex<BTreeMap<ServiceId, Arc<Journal>>>,
     exits: broadcast::Sender<Exit>,
     docker_stops: watch::Sender<BTreeSet<ServiceId>>,
@@ -125,6 +128,7 @@ impl ProcessEngine {
             secrets,
             services: Mutex::default(),
             standing: standby::Standing::default(),
+            staging: layers::Staging::default(),
             journals: Mutex::default(),
             exits: broadcast::channel(EXITS_QUEUED).0,
             docker_stops: watch::Sender::default(),
@@ -404,8 +408,8 @@ impl Engine for ProcessEngine {
         layer_usage::of_process(*cgroup.pids().ok()?.first()?)
     }
 
-    fn retain_layers(&self, wanted: &dyn Fn(ServiceId) -> Option<Vec<String>>) {
-        writable_layer::retain(&writable_layer::directory(&self.inner.config.state_dir), wanted);
+    fn layers(&self) -> Option<&dyn Layers> {
+        Some(self)
     }
 
     async fn run(

@@ -1,5 +1,6 @@
 //! Finds the directory that holds a container's writable layer, with either of Docker's image stores.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -43,7 +44,19 @@ pub(super) async fn upper_of_container(
 
 /// The upper directory of a process's root.
 pub(super) fn upper_of_process(pid: u32) -> Option<PathBuf> {
-    upper_in(&fs::read_to_string(format!("/proc/{pid}/mountinfo")).ok()?, |at| at == "/")
+    of_process(pid).map(|(upper, _)| upper)
+}
+
+/// The same with the process's mount points.
+pub(super) fn of_process(pid: u32) -> Option<(PathBuf, BTreeSet<PathBuf>)> {
+    let mountinfo = fs::read_to_string(format!("/proc/{pid}/mountinfo")).ok()?;
+    let mount_points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
+    Some((upper_in(&mountinfo, |at| at == "/")?, mount_points.collect()))
+}
+
+fn unescape(path: &str) -> PathBuf {
+    let path = path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
+    path.replace("\\134", "\\").into()
 }
 
 /// See `proc_pid_mountinfo(5)`.
@@ -52,7 +65,7 @@ fn upper_in(mountinfo: &str, is_mount_point: impl Fn(&str) -> bool) -> Option<Pa
         let (mount, options) = line.split_once(" - overlay ")?;
         mount.split(' ').nth(4).filter(|at| is_mount_point(at))?;
         let upper = options.split(',').find_map(|option| option.strip_prefix("upperdir="))?;
-        Some(PathBuf::from(upper.replace("\\040", " "))).filter(|upper| upper.is_absolute())
+        Some(unescape(upper)).filter(|upper| upper.is_absolute())
     })
 }
 

@@ -25,6 +25,8 @@ use super::shim::{self, Order};
 use super::{Ours, label, overlay, words};
 use crate::{Launch, cgroup};
 
+pub(crate) mod exchange;
+
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 16 << 10;
 const EXTENSION: &str = "layer";
@@ -37,7 +39,8 @@ struct Record {
     path: PathBuf,
     /// The value of [`label::LAYER`].
     key: String,
-    /// The id of the image below the layer.
+    /// The id of the image below the layer. Empty for a layer from another node, where the same image may have
+    /// another id.
     image: String,
     container: String,
     /// The start that the container belongs to.
@@ -63,6 +66,11 @@ impl LayerError {
 }
 
 impl Record {
+    /// Whether it came from another node, and no container has had it yet.
+    const fn is_received(&self) -> bool {
+        self.image.is_empty()
+    }
+
     fn is_in_use(&self) -> bool {
         cgroup::start_named(&self.start).is_some_and(|start| start.leader_stands())
     }
@@ -81,7 +89,7 @@ impl Record {
         // Docker unmounts the layer before it reports the exit.
         shim::wait(client, &self.container, shim::CODE_LIMIT).await;
         let upper = upper(client, &self.container).await?;
-        let parent = upper.ancestors().nth(3).ok_or(LayerError::Unsupported)?.join(SAVED);
+        let parent = saved_directory(&upper)?;
         let saved = parent.join(self.path.file_stem().unwrap_or_default());
         if self.saved.replace(saved.clone()).is_none_or(|before| before != saved) {
             self.write().await?;
@@ -118,6 +126,11 @@ async fn upper(client: &Client, id: &str) -> Result<PathBuf, LayerError> {
     overlay::upper_of_container(client, id).await?.ok_or(LayerError::Unsupported)
 }
 
+/// Where idle layers lie, given any container's upper directory.
+fn saved_directory(upper: &Path) -> Result<PathBuf, LayerError> {
+    Ok(upper.ancestors().nth(3).ok_or(LayerError::Unsupported)?.join(SAVED))
+}
+
 /// Where the records are, in a directory for each service.
 pub(crate) fn directory(state_dir: &Path) -> PathBuf {
     state_dir.join("layers")
@@ -146,8 +159,8 @@ async fn lock(directory: &Path) -> io::Result<File> {
     }
 }
 
-/// The records of a service's exited containers, the newest last. A damaged one stays, with its files.
-fn unused(directory: &Path) -> Vec<Record> {
+/// A damaged record is left out. It stays, with its files.
+fn records(directory: &Path) -> impl Iterator<Item = Record> + use<> {
     let read = |entry: fs::DirEntry| {
         let path =
             Some(entry.path()).filter(|path| path.extension() == Some(EXTENSION.as_ref()))?;
@@ -155,8 +168,12 @@ fn unused(directory: &Path) -> Vec<Record> {
         let (_, content) = content.inspect_err(|error| tracing::warn!("{error}")).ok()??;
         Some(Record { path, ..serde_json::from_slice(&content).ok()? })
     };
-    let all = fs::read_dir(directory).into_iter().flatten().flatten().filter_map(read);
-    let mut unused: Vec<Record> = all.filter(|record| !record.is_in_use()).collect();
+    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(read)
+}
+
+/// The records of a service's idle layers, the newest last.
+fn unused(directory: &Path) -> Vec<Record> {
+    let mut unused: Vec<Record> = records(directory).filter(|record| !record.is_in_use()).collect();
     unused
         .sort_by_cached_key(|record| record.path.metadata().and_then(|file| file.modified()).ok());
     unused
@@ -173,9 +190,18 @@ pub(super) async fn restore(
     let restored = async {
         let directory = directory_of(order);
         let _lock = lock(&directory).await?;
-        let fits = |record: &Record| record.key == key && record.image == created.image;
+        let fits = |record: &Record| {
+            record.key == key && (record.image == created.image || record.is_received())
+        };
         let Some(mut record) = unused(&directory).into_iter().rfind(fits) else { return Ok(false) };
+        record.image.clone_from(&created.image);
         let passed = record.pass_on(client, &created.id, &order.start).await;
+        if passed.is_ok() && order.launch.one_of.is_none() {
+            // An earlier visit of the service has left these.
+            for mut old in unused(&directory).into_iter().filter(|old| old.key == key) {
+                old.abandon().await.ok();
+            }
+        }
         if passed.as_ref().is_err_and(|error| !error.is_transient()) {
             record.abandon().await?;
         }
@@ -200,7 +226,7 @@ pub(super) async fn register(order: &Order, id: &str, image: &str) -> Result<(),
     let _lock = lock(&directory).await?;
     let is_only_instance = order.launch.one_of.is_none();
     for mut old in unused(&directory).into_iter().filter(|old| !old.key.is_empty()) {
-        if is_only_instance || old.key != key || old.image != image {
+        if is_only_instance || old.key != key || (old.image != image && !old.is_received()) {
             old.abandon().await?;
         }
     }
@@ -234,7 +260,7 @@ pub(super) async fn save(client: &Client, layers: &Path, container: &Ours) -> Re
     }
 }
 
-/// See [`crate::Engine::retain_layers`].
+/// See [`crate::layer::Layers::retain`].
 pub(crate) fn retain(layers: &Path, wanted: &dyn Fn(ServiceId) -> Option<Vec<String>>) {
     for entry in fs::read_dir(layers).into_iter().flatten().flatten() {
         let Ok(service) = entry.file_name().to_string_lossy().parse() else { continue };

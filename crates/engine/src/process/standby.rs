@@ -2,6 +2,7 @@
 //! nothing of the service runs in them, and the guard hears of them when that is to change.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use super::start::{HeldBack, fork};
 use super::{Inner, ProcessEngine, Slot, lock, start_timeout};
 use crate::docker::shim::Started;
 use crate::docker::standby::is_possible;
-use crate::docker::writable_layer::layer_key;
+use crate::docker::writable_layer::{exchange, layer_key};
+use crate::layer::Layer;
 use crate::{EngineError, Instance, Launch, ProcessGroup};
 
 /// One that is not needed within this time is ended.
@@ -39,6 +41,8 @@ struct Next {
     launch: Launch,
     /// The process that attends it, once there is one.
     attendant: Option<u32>,
+    /// It has been given the files of another node's container.
+    has_layer: bool,
     state: State,
 }
 
@@ -80,7 +84,10 @@ impl Standing {
         all.count += 1;
         let (number, launch) = (all.count, launch.clone());
         let state = State::UnderWay(watch::Sender::new(()));
-        all.of.insert(launch.service, Next { number, launch, attendant: None, state });
+        all.of.insert(
+            launch.service,
+            Next { number, launch, attendant: None, has_layer: false, state },
+        );
         Some(number)
     }
 
@@ -133,8 +140,14 @@ pub(super) async fn prepare(engine: &ProcessEngine, launch: &Launch) -> Result<(
         return Ok(());
     }
     let wanted = without_volume(launch);
-    end(inner, service, |next| next.launch != wanted).await;
+    end(inner, service, |next| next.launch != wanted || next.has_layer).await;
     let Some(number) = inner.standing.begin(&wanted) else { return Ok(()) };
+    // After `begin`, so that a layer which arrives at this moment is seen here or by `give_layer`.
+    let received = inner.layers_of(service).ok().zip(layer_key(launch));
+    if received.is_some_and(|(layers, key)| layers.has_received(key)) {
+        end(inner, service, |next| next.number == number).await;
+        return Ok(());
+    }
     let made = make(inner, &wanted, number).await;
     let failed = |reason| EngineError::Start { name: launch.name.clone(), reason };
     let standing = match made {
@@ -218,12 +231,40 @@ pub(super) async fn resume(engine: &ProcessEngine, launch: &Launch) -> Option<In
     }
 }
 
+/// Gives the service's standby container the files of a layer that has just arrived. If that is not possible, the
+/// container is ended, and an ordinary start gets the layer.
+pub(super) async fn give_layer(inner: &Inner, service: ServiceId, key: &str, layer: Layer) {
+    // No start can claim it while it is being changed.
+    let Some(next) = inner.standing.all().of.remove(&service) else { return };
+    let State::Ready(standing) = &next.state else { return };
+    let is_fit = !next.has_layer && layer_key(&next.launch) == Some(key);
+    let cgroup = inner.cgroups.as_ref().and_then(|cgroups| cgroups.of(&standing.group));
+    let pid = cgroup.and_then(|cgroup| cgroup.container_box().pids().ok()?.first().copied());
+    let replay = move || match pid.filter(|_| is_fit) {
+        Some(pid) => exchange::replay_in(pid, &layer),
+        None => Err(io::Error::other("the container was created for other files")),
+    };
+    let replayed = tokio::task::spawn_blocking(replay).await.unwrap_or_else(|cut| Err(cut.into()));
+    let unwanted = match replayed {
+        Ok(()) => inner.standing.all().of.insert(service, Next { has_layer: true, ..next }),
+        Err(error) => {
+            tracing::info!(%service, %error, "cannot give a standby container the moved files");
+            Some(next)
+        }
+    };
+    abandon(inner, service, unwanted).await;
+}
+
 /// Ends the one that stands by for a service, if it is meant. One that is under way ends when it is made.
 async fn end(inner: &Inner, service: ServiceId, is_meant: impl Fn(&Next) -> bool) {
     let next = {
         let mut all = inner.standing.all();
         if all.of.get(&service).is_some_and(is_meant) { all.of.remove(&service) } else { None }
     };
+    abandon(inner, service, next).await;
+}
+
+async fn abandon(inner: &Inner, service: ServiceId, next: Option<Next>) {
     if let Some(Next { state: State::Ready(standing), .. }) = next {
         standing.held.abandon(inner, service).await;
         forget(inner, service);

@@ -77,13 +77,20 @@ struct Sent {
 pub struct Scanner {
     path: PathBuf,
     sent: HashMap<Box<[u8]>, Sent>,
+    keeps_attribute: fn(&[u8]) -> bool,
 }
 
 impl Scanner {
     /// A scanner that has sent nothing. A link at `path` is followed; links below it are not.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
-        Self { path, sent: HashMap::new() }
+        Self { path, sent: HashMap::new(), keeps_attribute: |_| true }
+    }
+
+    /// Sends only the extended attributes whose names pass this test.
+    #[must_use]
+    pub fn keeping_attributes(self, keeps_attribute: fn(&[u8]) -> bool) -> Self {
+        Self { keeps_attribute, ..self }
     }
 
     /// Sends what has changed since the previous pass. No pass may follow the last, or a failed one.
@@ -104,6 +111,7 @@ impl Scanner {
             settled: i64::try_from(now.as_millis() / 1000).unwrap_or(0) - CLOCK_TICK_SECONDS,
             buffer: vec![0; BLOCK],
             is_last,
+            keeps_attribute: self.keeps_attribute,
         };
         walk(&self.path, &mut |found| pass.visit(found))?;
         for path in pass.before.keys() {
@@ -191,7 +199,9 @@ impl Found<'_> {
 /// Visits each directory before its content. Sockets are left out: they are useless without their process.
 fn walk(source: &Path, visit: &mut dyn FnMut(&Found<'_>) -> Result<()>) -> Result<()> {
     let at_root = |error: io::Error| failed(source, b"", error);
-    let real = source.canonicalize().map_err(at_root)?;
+    // A directory is opened in one step, because it may be renamed at any time.
+    let real =
+        if source.is_dir() { source.join(".") } else { source.canonicalize().map_err(at_root)? };
     if let (false, Some(parent), Some(name)) = (real.is_dir(), real.parent(), real.file_name()) {
         let directory = OwnedFd::from(File::open(parent).map_err(at_root)?);
         let stat = rustix::fs::stat(&real).map_err(|error| at_root(error.into()))?;
@@ -246,9 +256,15 @@ struct Pass<'a> {
     settled: i64,
     buffer: Vec<u8>,
     is_last: bool,
+    keeps_attribute: fn(&[u8]) -> bool,
 }
 
 impl Pass<'_> {
+    fn entry(&mut self, mut entry: Entry) -> Result<()> {
+        entry.attributes.retain(|(name, _)| (self.keeps_attribute)(name));
+        self.out.entry(entry)
+    }
+
     fn visit(&mut self, found: &Found<'_>) -> Result<()> {
         let (stamp, is_directory) = (Stamp::of(found.stat), found.kind() == FileType::Directory);
         let (path, mut sent) = self
@@ -309,7 +325,7 @@ impl Pass<'_> {
             }),
         };
         let Some((kind, attributes)) = found.unless_gone(read())? else { return Ok(false) };
-        self.out.entry(found.entry(kind, attributes)).map(|()| true)
+        self.entry(found.entry(kind, attributes)).map(|()| true)
     }
 
     /// Sends a regular file, or the blocks that differ from `old`. Returns whether it still exists.
@@ -318,7 +334,7 @@ impl Pass<'_> {
         let Some(file) = found.unless_gone(found.open())? else { return Ok(false) };
         let stamp = Stamp::of(found.stat);
         let kind = Kind::File { size: stamp.size, patch: old.is_some() };
-        self.out.entry(found.entry(kind, xattr::read(&file).map_err(unreadable)?))?;
+        self.entry(found.entry(kind, xattr::read(&file).map_err(unreadable)?))?;
         let is_sparse = allocated(found.stat) < stamp.size && stamp.size > super::PAGE as u64;
         let keeps_hashes = !self.is_last && stamp.size >= MIN_PATCHED;
         let (mut blocks, mut offset) = (Blocks::new(), 0);
