@@ -109,6 +109,7 @@ pub(crate) async fn build_context(
         runs: state::runs::Runs::default(),
         turns: state::turns::Turns::default(),
         update_failures: state::update_failures::UpdateFailures::default(),
+        kept_layers: Mutex::default(),
     };
     let ingress = Arc::new(Ingress::default());
     let cx = Context {

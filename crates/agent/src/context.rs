@@ -171,6 +171,8 @@ pub struct ServiceState {
     pub runs: Runs,
     pub turns: Turns,
     pub update_failures: UpdateFailures,
+    /// Until when a service's idle writable layers are kept, wherever it runs.
+    pub kept_layers: Mutex<BTreeMap<ServiceId, BootTime>>,
 }
 
 /// Results of placement that are costly to compute again.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 mod added;
 mod balance;
+mod layers;
 mod report;
 mod restore_point;
 mod service_report;
@@ -33,6 +34,7 @@ pub use added::{
     AddedRequest, InspectImage, MemberState, ReplicaAction, ReplicaAnswer, ResetMembers,
 };
 pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
+pub use layers::{LayerAnswer, LayerRequest};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use restore_point::{Capture, RoundReply, RoundStep};
 pub use service_report::{RunningReport, ServiceReport};
@@ -250,6 +252,9 @@ pub struct StatelessReport {
     /// Services that it cannot run at the moment.
     #[serde(default)]
     pub unable: Vec<ServiceId>,
+    /// Services of which it may have a writable layer without a container.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub idle_layers: Vec<ServiceId>,
     /// What it runs.
     pub runs: Vec<Runs>,
 }

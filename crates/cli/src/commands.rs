@@ -436,13 +436,6 @@ pub(crate) async fn relocate(context: &Context, args: args::Move) -> Result<(), 
     };
     let usage = if args.dry_run { Use::Read } else { Use::Change };
     let request = MoveRequest { service: context.name_of(&args.service, usage).await?, to };
-    let local =
-        unless_interrupted(context.client(FORECASTING).local_data(), NOTHING_CHANGED).await?;
-    let lost = local.containers.iter().filter(|data| data.group.contains(&request.service));
-    // With `--json`, programs parse the standard error. They have `/v1/local-data`.
-    for data in lost.filter(|_| !context.json()) {
-        output::note(&format!("warning: {data}"));
-    }
     if args.dry_run {
         let client = context.client(FORECASTING);
         let found = unless_interrupted(client.preview_move(&request), NOTHING_CHANGED).await?;

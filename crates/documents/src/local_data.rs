@@ -1,4 +1,4 @@
-//! Data that containers have written outside their volumes, and that stays behind in a move.
+//! Data that containers have written outside their volumes.
 
 use flocker_base::Name;
 use serde::{Deserialize, Serialize};
@@ -65,6 +65,6 @@ impl std::fmt::Display for LocalData {
         for path in [&self.path].into_iter().chain(&self.other_paths) {
             write!(f, "{}, ", path.escape_debug())?;
         }
-        f.write_str("which a move, a failover or an update discards")
+        f.write_str("which a failover or an update discards")
     }
 }

@@ -1,5 +1,5 @@
 //! Which containers have data outside their volumes. Each node says so of its own, in annotations of the
-//! map. Any amount is named before a move. Notable data is also a warning, and keeps its container in place. Pure.
+//! map. Notable data is a warning, and keeps its container in place. Pure.
 
 use std::collections::BTreeMap;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use flocker_agent::network;
 use flocker_agent::node::data_dialer::{DataStream, StreamKind};
 use flocker_agent::node::detour::{self, Header};
+use flocker_agent::service::local_data::transfer;
 use flocker_base::StoreId;
 use flocker_gossip::control::Admission;
 use flocker_quic::{Accepted, CloseCode, Connection, Endpoint, Peers, REMOVED};
@@ -225,6 +226,7 @@ async fn serve_kind(from: StoreId, kind: StreamKind, mut stream: DataStream, ser
                 tracing::debug!(%from, %error, ?kind, "a stream of the container network ended");
             }
         }
+        StreamKind::Layer => transfer::serve(&services.cx, stream).await,
         StreamKind::Transfer => endpoint::serve_peer(&services.cx, from, stream),
         StreamKind::Session => exec::session::serve(&services.cx, Box::new(stream)).await,
         StreamKind::Attach => exec::serve(&*services.cx.engine, Some(&services.cx), stream).await,

@@ -125,6 +125,12 @@ async fn answer_added(cx: &Arc<Features>, request: AddedRequest) -> Result<Bytes
         AddedRequest::MeasureLocalData => {
             return rpc::encode(&local_data::refresh(cx).await);
         }
+        AddedRequest::ImmovableServices => {
+            return rpc::encode(&Box::pin(local_data::immovable(cx)).await);
+        }
+        AddedRequest::HandOverLayer(request) => {
+            return rpc::encode(&Box::pin(stateless::handover::answer(cx, request)).await);
+        }
         AddedRequest::MemberState(id) => {
             return rpc::encode(&turns::state(cx, id));
         }

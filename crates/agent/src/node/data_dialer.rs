@@ -55,12 +55,22 @@ pub enum StreamKind {
     Probe = 14,
     /// One of Compose's commands. Unknown to release 0.2.
     Session = 15,
+    /// A container's writable layer. Unknown to release 0.5.
+    Layer = 16,
 }
 
 impl StreamKind {
     /// Whether much may come of it, for which nobody waits at that moment: requests go before it.
     const fn is_bulk(self) -> bool {
-        matches!(self, Self::Replicate | Self::Look | Self::Image | Self::Bundle | Self::Transfer)
+        matches!(
+            self,
+            Self::Replicate
+                | Self::Look
+                | Self::Image
+                | Self::Bundle
+                | Self::Transfer
+                | Self::Layer
+        )
     }
 
     /// Has a connection carry a stream of this use as it should.
@@ -87,6 +97,7 @@ impl StreamKind {
             13 => Some(Self::Packets),
             14 => Some(Self::Probe),
             15 => Some(Self::Session),
+            16 => Some(Self::Layer),
             _ => None,
         }
     }

@@ -28,6 +28,10 @@ pub enum AddedRequest {
     InspectImage(Box<InspectImage>),
     /// Measures the files outside volumes now. Answered with the annotations that this has set.
     MeasureLocalData,
+    /// Answered with the services that have too many files outside volumes to move, each with an error.
+    ImmovableServices,
+    /// Answered with a `Result` of a [`super::LayerAnswer`].
+    HandOverLayer(super::LayerRequest),
     /// Answered with the first page of the receiver's report, and its findings about itself.
     ReportWithFindings,
     /// Refused if the volume's data must not be replaced now. Otherwise its member keeps the turn for a moment.

@@ -1,5 +1,5 @@
 //! Looks after what containers write outside their volumes: publishes where that is, and deletes the
-//! files of exited containers that will not be restarted here.
+//! files of exited containers that will not be restarted here. Its modules take such files along in a move.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use flocker_base::{BootTime, ServiceId, StoreId};
+use flocker_api::ApiError;
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Name, ServiceId, StoreId};
 use flocker_engine::Instance;
 use flocker_engine::docker::LayerUsage;
 use flocker_gossip::model::RebalanceMode;
@@ -19,8 +21,11 @@ use flocker_records::{lifecycle, local_data};
 use flocker_tasks::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+pub mod carrier;
+pub mod transfer;
+
 use crate::context::Context;
-use crate::service::stateless;
+use crate::service::stateless::{self, handover};
 
 /// Nothing announces what containers write.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -37,16 +42,70 @@ pub type Measured = HashMap<u32, (BootTime, Vec<(String, String)>)>;
 
 pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let mut measured = Measured::new();
+    find_idle_layers(&cx).await?;
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+        delete_unwanted_layers(&cx).await?;
         let (cx, instances) = (Arc::clone(&cx), cx.engine.instances().await);
         let looked = spawn_blocking(move || {
-            cx.engine.retain_layers(&|service| wanted_layers(&cx, service));
             publish(&cx, &measure(&cx, &instances, &mut measured));
             measured
         });
         measured = looked.await?;
     }
     Ok(())
+}
+
+/// Deletes the layers on which no container will start, here or elsewhere.
+pub async fn delete_unwanted_layers(cx: &Arc<Context>) -> Result<()> {
+    locked(&cx.services.kept_layers).retain(|_, until| cx.now() < *until);
+    let idle = Vec::from_iter(locked(&cx.services.stateless.state).idle_layers.keys().copied());
+    for service in idle.into_iter().filter(|service| !is_kept(cx, *service)) {
+        if let Err(error) = Box::pin(handover::discard_spare(cx, service)).await {
+            tracing::debug!(%service, %error, "cannot discard the files of a removed instance");
+        }
+    }
+    let own = Arc::clone(cx);
+    let retain = move || {
+        if let Some(layers) = own.engine.layers() {
+            layers.retain(&|service| wanted_layers(&own, service));
+        }
+    };
+    spawn_blocking(retain).await?;
+    find_idle_layers(cx).await
+}
+
+async fn find_idle_layers(cx: &Arc<Context>) -> Result<()> {
+    let began = cx.now();
+    let own = Arc::clone(cx);
+    let found = spawn_blocking(move || own.engine.layers().map(|it| it.services_with_idle()));
+    let mut found = found.await?.unwrap_or_default();
+    let view = cx.map_view();
+    found.retain(|id| view.service(id).is_some_and(|service| handover::applies(&service.spec)));
+    cx.services.stateless.set_idle_layers(&found, began);
+    Ok(())
+}
+
+fn is_kept(cx: &Context, service: ServiceId) -> bool {
+    locked(&cx.services.kept_layers).contains_key(&service)
+}
+
+/// The services that cannot leave this node because of their files outside volumes, each with the reason.
+pub async fn immovable(cx: &Context) -> Vec<(Name, ApiError)> {
+    let view = cx.map_view();
+    let mut found = Vec::new();
+    let services: Vec<_> =
+        view.services().map(|listed| lifecycle::effective(&view, &listed.spec)).collect();
+    for service in services {
+        let checked = match service.volume_id() {
+            Some(volume) if cx.holds(volume).is_some() => {
+                carrier::check_service(cx, &service).await
+            }
+            None if handover::applies(&service) => handover::check(cx, &service).await,
+            _ => Ok(()),
+        };
+        found.extend(checked.err().map(|error| (service.name, error)));
+    }
+    found
 }
 
 /// Measures every container now, and returns the annotations that say what was found.
@@ -90,9 +149,20 @@ fn wanted_layers(cx: &Context, id: ServiceId) -> Option<Vec<String>> {
     let view = cx.map_view();
     let service = &view.service(&id)?.spec;
     let has_left = match service.volume_id() {
-        Some(volume) => cx.volumes.masters.of(volume).is_some_and(|(_, master)| master != cx.me),
+        // A move can be undone until the new master has announced itself.
+        Some(volume) => {
+            cx.volumes.masters.of(volume).is_some_and(|(_, master)| master != cx.me)
+                && view.placement(&volume).is_none_or(|placement| placement.holder != cx.me)
+                && !cx.volumes.locks.is_locked(volume)
+        }
         None => {
+            let is_awaited = handover::applies(service)
+                && cx.services.stateless.share(id).is_none_or(|share| share.is_awaited);
+            let is_in_transit = cx.services.stateless.layer_lock(id).try_lock().is_err()
+                || locked(&cx.services.stateless.state).own.values().any(|own| own.service == id);
             !cx.services.stateless.wants(id)
+                && !is_awaited
+                && !is_in_transit
                 && stateless::has_healthy_instance(cx, id)
                 && !service.stopped
         }
@@ -101,7 +171,7 @@ fn wanted_layers(cx: &Context, id: ServiceId) -> Option<Vec<String>> {
         [service, &lifecycle::effective(&view, service)]
             .map(|spec| lifecycle::layer_key(&view, spec))
     };
-    Some(if has_left { Vec::new() } else { keys().into() })
+    Some(if has_left && !is_kept(cx, id) { Vec::new() } else { keys().into() })
 }
 
 /// The annotations for this node's containers. `rebalance: auto` declares that their files may be lost.

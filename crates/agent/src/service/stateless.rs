@@ -7,13 +7,15 @@
 //!            └──────── this node's report ◀─────────────┘ ─▶ every node's routes
 //! ```
 //!
-//! No instance is stopped before its replacement is ready, except a [`singleton`].
+//! No instance is stopped before its replacement is ready, except a [`singleton`] and one whose files
+//! the replacement needs: see [`handover`].
 
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId};
 
 pub(crate) mod controller;
 pub mod executor;
+pub mod handover;
 mod reconcile;
 pub mod singleton;
 

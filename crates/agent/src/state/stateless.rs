@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::clock::millis;
@@ -45,6 +45,10 @@ pub struct LocalInstance {
     pub(crate) ends: bool,
     /// Nobody is sent there any more.
     pub left: bool,
+    /// The node that has started an instance in its place, without its files.
+    pub(crate) successor: Option<StoreId>,
+    /// It has yet to hear whether another node has files for it.
+    pub(crate) awaits_layer: bool,
 }
 
 impl LocalInstance {
@@ -60,6 +64,8 @@ impl LocalInstance {
             since,
             ends: false,
             left: false,
+            successor: None,
+            awaits_layer: false,
         }
     }
 
@@ -95,6 +101,24 @@ pub struct State {
     pub unable: BTreeSet<ServiceId>,
     /// The services of which this node is to run some.
     pub wanted: BTreeSet<ServiceId>,
+    /// For the services of which it has an instance or a layer.
+    pub(crate) shares: BTreeMap<ServiceId, OwnShare>,
+    /// The services that may have a writable layer without a container here, each with the last time of a change.
+    pub(crate) idle_layers: BTreeMap<ServiceId, BootTime>,
+    /// When a service's layer last went to another node.
+    pub(crate) handed_over: BTreeMap<ServiceId, BootTime>,
+    /// Why it did not, if the last attempt failed.
+    pub handover_failures: BTreeMap<ServiceId, String>,
+    layer_locks: BTreeMap<ServiceId, Arc<tokio::sync::Mutex<()>>>,
+}
+
+/// This node's part in a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OwnShare {
+    /// How many instances it is to run.
+    pub(crate) own: u16,
+    /// Whether another node has fewer ready instances than it is to run.
+    pub(crate) is_awaited: bool,
 }
 
 impl StatelessState {
@@ -116,6 +140,46 @@ impl StatelessState {
     /// Whether this node is to run some of the service.
     pub(crate) fn wants(&self, service: ServiceId) -> bool {
         locked(&self.state).wanted.contains(&service)
+    }
+
+    pub(crate) fn share(&self, service: ServiceId) -> Option<OwnShare> {
+        locked(&self.state).shares.get(&service).copied()
+    }
+
+    /// Held while one of the service's layers comes to this node or leaves it.
+    pub(crate) fn layer_lock(&self, service: ServiceId) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(locked(&self.state).layer_locks.entry(service).or_default())
+    }
+
+    /// Has other nodes ask for the service's layers before they start it.
+    pub(crate) fn note_idle_layer(&self, service: ServiceId, now: BootTime) {
+        locked(&self.state).idle_layers.insert(service, now);
+        self.wake();
+    }
+
+    pub(crate) fn note_handover_failure(&self, service: ServiceId, why: Option<String>) {
+        let failures = &mut locked(&self.state).handover_failures;
+        match why {
+            Some(why) => failures.insert(service, why),
+            None => failures.remove(&service),
+        };
+    }
+
+    /// Takes in the services that had an idle layer in a search which began at this time. Forgets what is kept about
+    /// services that have nothing here.
+    pub(crate) fn set_idle_layers(&self, found: &BTreeSet<ServiceId>, began: BootTime) {
+        let state = &mut *locked(&self.state);
+        let ending = state.own.values().filter(|own| own.ends).map(|own| own.service);
+        let ending: BTreeSet<ServiceId> = ending.collect();
+        let before: Vec<ServiceId> = state.idle_layers.keys().copied().collect();
+        state.idle_layers.retain(|service, noted| *noted >= began || ending.contains(service));
+        state.idle_layers.extend(found.iter().map(|service| (*service, began)));
+        state.handed_over.retain(|service, _| state.shares.contains_key(service));
+        state.handover_failures.retain(|service, _| state.shares.contains_key(service));
+        state.layer_locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        if !state.idle_layers.keys().eq(&before) {
+            self.wake();
+        }
     }
 
     /// What this node says, its agent having run for so long. Nothing before it knows what runs here: others would
@@ -144,6 +208,7 @@ impl StatelessState {
             up_ms: 0,
             takes: state.takes,
             unable: state.unable.iter().copied().collect(),
+            idle_layers: state.idle_layers.keys().copied().collect(),
             runs: runs.into_values().chain(last_resorts.into_values()).collect(),
         };
         if report != state.said {

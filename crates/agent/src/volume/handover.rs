@@ -15,10 +15,13 @@ use crate::context::placement::takeover_order;
 use crate::context::rpc_client::call_peer;
 use crate::context::{Context, succession};
 use crate::rpc::{Reply, Request};
+use crate::service::local_data::carrier::Carrier;
 use crate::state::masters::Masters;
 
 /// Time for a copy to get what it lacks.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the containers' own files to follow a volume that this node gives up.
+const LAYERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a successor to learn which sessions it may resume.
 const HISTORY_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -64,9 +67,28 @@ pub async fn transfer_to_any(
             failed = error;
             continue;
         }
+        Box::pin(carry_layers(cx, volume, successor)).await;
         return transfer(cx, volume, epoch, successor).await.map(|()| successor);
     }
     Err(failed)
+}
+
+/// Sends the files that the volume's stopped services have outside it. This node cannot run them, so the volume goes
+/// even if that fails, as in a failover.
+async fn carry_layers(cx: &Context, volume: &VolumeSpec, to: StoreId) {
+    let mut carrier = Carrier::unlimited(volume.id, to);
+    let carried = async {
+        carrier.pre_copy(cx).await?;
+        carrier.finish(cx).await
+    };
+    let why = match tokio::time::timeout(LAYERS_TIMEOUT, carried).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.message,
+        Err(_late) => "the copy timed out".to_owned(),
+    };
+    let text =
+        format!("{} leaves {} without its containers' own files: {why}", volume.name, cx.name);
+    cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
 }
 
 /// Hands over the lease that this node has under this epoch, and waits until the heir leads. If nobody does, this node

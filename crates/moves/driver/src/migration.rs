@@ -1,5 +1,5 @@
 //! A planned move of a volume and its services, run by the volume's master: pre-copy, drain, stop,
-//! last snapshot, lease transfer, start. Each step has a deadline and reports progress. After a
+//! last snapshot, lease transfer, start. The containers' own files are copied beside the volume. Each step has a deadline and reports progress. After a
 //! failure the service runs where it was.
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use flocker_agent::context::Context;
 use flocker_agent::context::replicas::replica_nodes;
 use flocker_agent::service::gate;
+use flocker_agent::service::local_data::carrier::{self, Carrier};
 use flocker_agent::state::gate::{Intent, Obstacle};
 use flocker_agent::state::locks::VolumeLock;
 use flocker_agent::state::turns::Member;
@@ -22,7 +23,7 @@ use flocker_base::{BootTime, Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_proxy::{Drained, ProxyConfig};
 use flocker_records::lifecycle::Phase;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join};
 use tokio::sync::mpsc;
 
 pub mod connections;
@@ -87,8 +88,10 @@ pub(crate) async fn run(
     for warning in estimate::slow_starts(cx, plan.volume.id) {
         steps.tell("warning", &warning, StepState::Done);
     }
+    let mut layers = Carrier::new(plan.volume.id, plan.target);
     let prepared = async {
-        prepare(cx, plan, &steps, PREPARE_TIMEOUTS).await?;
+        carrier::check(cx, plan.volume.id).await?;
+        prepare(cx, plan, &steps, &mut layers, PREPARE_TIMEOUTS).await?;
         let settled = connections::await_long_requests(&steps, plan.volume.id).await?;
         let turn = Box::pin(gate::wait(cx, intent, plan.volume.id)).await?;
         Ok::<_, ApiError>((settled, turn))
@@ -102,7 +105,7 @@ pub(crate) async fn run(
     let led = leads(cx, &plan.volume)?;
     let held_at = cx.clock.boot();
     let mut clearing = Vec::new();
-    let switched = switch(cx, plan, &steps, claimant, &mut clearing).await;
+    let switched = switch(cx, plan, &steps, layers, claimant, &mut clearing).await;
     drop(settled);
     let now = cx.clock.boot();
     let abandoned = switched.as_ref().map_or(0, |switched| switched.abandoned);
@@ -153,13 +156,14 @@ pub(crate) async fn run_at_shutdown(
         intent: Intent::MoveAtShutdown,
         drain_within: DRAIN_DEADLINE,
     };
-    prepare(cx, plan, &steps, THERE_WITHIN_LEAVING).await?;
+    let mut layers = Carrier::unlimited(plan.volume.id, plan.target);
+    prepare(cx, plan, &steps, &mut layers, THERE_WITHIN_LEAVING).await?;
     drop(
         tokio::time::timeout(INSPECTION_WITHIN_LEAVING, connections::inspected(cx, plan.volume.id))
             .await,
     );
     let mut clearing = Vec::new();
-    let switched = switch(cx, plan, &steps, None, &mut clearing).await;
+    let switched = switch(cx, plan, &steps, layers, None, &mut clearing).await;
     until_cleared(cx, clearing).await;
     switched.map(|it| it.epoch)
 }
@@ -178,6 +182,7 @@ pub async fn prepare(
     cx: &Arc<Context>,
     plan: &Move,
     steps: &Steps<'_>,
+    layers: &mut Carrier,
     [image_within, container_within]: [Duration; 2],
 ) -> Result<(), ApiError> {
     check_can_lead(cx, plan.volume.id, plan.target).await?;
@@ -193,6 +198,7 @@ pub async fn prepare(
     }
     let copied = async {
         add_replica(cx, &plan.volume, plan.target).await?;
+        layers.pre_copy(cx).await?;
         pre_copy(cx, &plan.volume, plan.target).await
     };
     steps.run("pre-copy", "copying the volume while the service runs", copied).await?;
@@ -256,12 +262,15 @@ async fn switch(
     cx: &Context,
     plan: &Move,
     steps: &Steps<'_>,
+    mut layers: Carrier,
     claimant: Option<Member>,
     clearing: &mut Vec<Clearing>,
 ) -> Result<Switched, ApiError> {
+    let permit = gate::pause(cx, steps.intent, steps.lock, claimant).await?;
+    // No container starts from here on, and no request is held yet.
+    layers.pre_copy(cx).await?;
     // After that, held requests fail and the move is no success.
     let hold_ends = cx.now() + ProxyConfig::default().max_hold;
-    let permit = gate::pause(cx, steps.intent, steps.lock, claimant).await?;
     let is_leaving = steps.intent == Intent::MoveAtShutdown;
     let (mut drained, mut abandoned) = (Vec::new(), 0);
     // A service is held only once those that use it have stopped: their requests in flight may need it.
@@ -286,8 +295,8 @@ async fn switch(
     connections::report_abandoned(steps, abandoned);
     // Other replicas would share the network with the target, and get the last snapshot from there.
     let _others = cx.replicator.defer(plan.volume.id, LAST_DEADLINE);
-    let sent =
-        async { tokio::join!(copy_while_held(cx, plan), connections::announce(steps, plan)).0 };
+    let copied = copy_while_held(cx, plan, &mut layers);
+    let sent = async { tokio::join!(copied, connections::announce(steps, plan)).0 };
     steps.run("last-snapshot", "sending the last snapshot", sent).await?;
     steps.run("release", "handing the volume over", release(cx, &plan.volume, plan.target)).await?;
     connections::release_returning(cx, plan.volume.id);
@@ -317,9 +326,15 @@ fn name_of(cx: &Context, service: ServiceId) -> String {
 }
 
 /// Copies what has changed, but waits for no target that is gone.
-async fn copy_while_held(cx: &Context, plan: &Move) -> Result<(), ApiError> {
+async fn copy_while_held(cx: &Context, plan: &Move, layers: &mut Carrier) -> Result<(), ApiError> {
+    let volume = bring_up_to_date(cx, &plan.volume, plan.target, LAST_DEADLINE);
+    let files = async {
+        let late =
+            |_late| Err(ApiError::internal("the files outside volumes were not copied in time"));
+        tokio::time::timeout(LAST_DEADLINE, layers.finish(cx)).await.unwrap_or_else(late)
+    };
     tokio::select! {
-        copied = bring_up_to_date(cx, &plan.volume, plan.target, LAST_DEADLINE) => copied,
+        copied = Box::pin(try_join(volume, files)) => copied.map(drop),
         gone = until_silent(cx, plan) => Err(gone),
     }
 }

@@ -7,6 +7,8 @@ use flocker_agent::service::local_data::{Measured, annotations, measure, publish
 use flocker_records::annotations::LOCAL_DATA;
 use flocker_records::local_data;
 
+mod moves;
+
 use crate::agent::wiring::testing::TestCluster;
 use crate::api::Operations as _;
 use crate::engine::docker::LayerUsage;

@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 mod failures;
+mod layers;
 mod reports;
 mod sites;
 
@@ -141,6 +142,7 @@ impl Controller {
         self.targets.retain(|id, _| view.service(id).is_some());
         let own = self.own();
         let mut wanted = BTreeSet::new();
+        let mut shares = BTreeMap::new();
         for service in &many {
             let fallback = lifecycle::fallback(&view, &service.spec);
             let spec = fallback.as_ref().unwrap_or(&service.spec);
@@ -148,6 +150,9 @@ impl Controller {
             if service.spec.stopped || matches!(phase, Phase::Exited(_)) {
                 let left = own.get(&service.spec.id).filter(|_| settled);
                 left.into_iter().flatten().for_each(|(id, _)| self.stop(service.spec.id, *id));
+                if settled {
+                    shares.extend(self.look_after_idle(service).map(|it| (spec.id, it)));
+                }
                 continue;
             }
             let (definition, counts) = self.target(service);
@@ -159,6 +164,10 @@ impl Controller {
             }
             let here = own.get(&service.spec.id).map_or(&[][..], Vec::as_slice);
             self.act(spec, &target, here, settled && phase == Phase::Active);
+            // Before all nodes have spoken, this one seems to be alone.
+            if settled {
+                shares.extend(self.own_share(spec.id, &target, here).map(|it| (spec.id, it)));
+            }
         }
         let is_gone = |id: &ServiceId| view.service(id).is_none_or(|it| it.spec.volume.is_some());
         for (service, left) in own.iter().filter(|(id, _)| settled && is_gone(id)) {
@@ -167,6 +176,7 @@ impl Controller {
         {
             let mut state = locked(&cx.services.stateless.state);
             state.wanted = wanted;
+            state.shares = shares;
             state.unable = self.unable.keys().copied().collect();
             state.begun = true;
         }
@@ -338,7 +348,7 @@ impl Controller {
                     self.stop(spec.id, id);
                 }
                 Some(Act::Start) => {
-                    let Some(id) = self.start(spec, *definition) else { return };
+                    let Some(id) = self.start(spec, *definition, counts) else { return };
                     own.push(reconcile::Own { id, current: true, ready: false, hopeless: false });
                 }
             }
@@ -421,7 +431,12 @@ impl Controller {
     }
 
     /// Starts an instance, if that can be now.
-    fn start(&mut self, spec: &ServiceSpec, definition: u64) -> Option<ServiceId> {
+    fn start(
+        &mut self,
+        spec: &ServiceSpec,
+        definition: u64,
+        counts: &BTreeMap<StoreId, u16>,
+    ) -> Option<ServiceId> {
         let (cx, now) = (&self.cx, self.cx.now());
         if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
             return None;
@@ -453,22 +468,14 @@ impl Controller {
             let mut state = locked(&cx.services.stateless.state);
             let mut ids = (0..u16::MAX).map(|place| state::stateless::id_of(cx.me, spec.id, place));
             let id = ids.find(|id| !state.own.contains_key(id))?;
-            state.own.insert(id, LocalInstance::new(spec.id, definition, now));
+            let planned = LocalInstance::new(spec.id, definition, now);
+            state.own.insert(id, LocalInstance { awaits_layer: true, ..planned });
             id
         };
+        let donors = self.donors(spec, counts);
         let (cx, spec) = (Arc::clone(cx), spec.clone());
         self.steps.spawn_boxed(async move {
-            let service = spec.id;
-            let started = executor::start(&cx, id, spec.clone()).await;
-            if let Err(error) = &started {
-                cx.services.update_failures.did_not_start(
-                    &cx.map_view(),
-                    &spec,
-                    &error.to_string(),
-                );
-                locked(&cx.services.stateless.state).own.remove(&id);
-            }
-            (service, id, started)
+            (spec.id, id, layers::start_with_layer(&cx, id, &spec, &donors).await)
         });
         Some(id)
     }
@@ -482,15 +489,7 @@ impl Controller {
             own.ends = true;
         }
         let cx = Arc::clone(&self.cx);
-        self.steps.spawn_boxed(async move {
-            let stopped = executor::stop(&cx, id).await;
-            if stopped.is_err()
-                && let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id)
-            {
-                // It is found again and stopped anew.
-                (own.ends, own.left) = (false, false);
-            }
-            (service, id, stopped)
-        });
+        cx.services.stateless.note_idle_layer(service, cx.now());
+        self.steps.spawn_boxed(async move { (service, id, executor::stop(&cx, id).await) });
     }
 }

@@ -16,6 +16,7 @@ use flocker_records::lifecycle;
 use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use tokio::task::JoinSet;
 
+use super::handover::{self, Remainder};
 use crate::context::Context;
 use crate::context::error::StepError;
 use crate::service::{bundles, secrets};
@@ -29,6 +30,8 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 const ON_THE_WAY: Duration = Duration::from_millis(200);
 /// Time for others to serve in place of a node that stops.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
+/// The same while they have yet to fetch an instance's files.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Starts an instance; it may not answer yet.
 pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<(), StepError> {
@@ -110,7 +113,14 @@ pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
         }
     }
     let timeout = cx.services.runs.stops.timeout(own.service, cx.now());
-    end(cx, id, timeout.unwrap_or_else(|| grace(cx, Some(own)))).await
+    let ended = end(cx, id, timeout.unwrap_or_else(|| grace(cx, Some(own)))).await;
+    if ended.is_err()
+        && let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id)
+    {
+        // It is found again and stopped anew.
+        (own.ends, own.left) = (false, false);
+    }
+    ended
 }
 
 fn grace(cx: &Context, own: Option<LocalInstance>) -> Duration {
@@ -124,9 +134,16 @@ fn own(cx: &Context, id: ServiceId) -> Option<LocalInstance> {
 }
 
 async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepError> {
+    let remainder = match own(cx, id) {
+        Some(own) => Box::pin(Remainder::of(cx, id, own)).await,
+        None => None,
+    };
     match cx.engine.stop(id, grace, &Permit::always(Unconditional::Stateless)).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => {}
         Err(error) => return Err(error.into()),
+    }
+    if let Some(remainder) = remainder {
+        Box::pin(remainder.deliver(cx)).await;
     }
     let folder = cx.services.stateless.folder.join(id.to_string());
     let removed = spawn_blocking(move || remove_folder(&folder)).await;
@@ -147,12 +164,19 @@ pub async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
 async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
     cx.services.stateless.wake();
     if hand_over && !cx.live_peers().is_empty() {
+        let began = cx.now();
         let replaced = async {
-            while !locked(&cx.services.stateless.state).own.is_empty() {
+            loop {
                 tokio::time::sleep(ON_THE_WAY / 4).await;
+                let is_empty = locked(&cx.services.stateless.state).own.is_empty();
+                if (is_empty || cx.now() - began >= REPLACE_TIMEOUT)
+                    && !Box::pin(handover::is_awaited(cx)).await
+                {
+                    return is_empty;
+                }
             }
         };
-        if tokio::time::timeout(REPLACE_TIMEOUT, replaced).await.is_ok() {
+        if tokio::time::timeout(HANDOVER_TIMEOUT, replaced).await == Ok(true) {
             return;
         }
         tracing::warn!("stopping instances before their replacements are ready");

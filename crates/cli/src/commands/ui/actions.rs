@@ -124,9 +124,7 @@ async fn relocate(
         return Ok(Report { text, ..Report::default() });
     }
     let text = render::move_preview(&client.preview_move(request).await?);
-    let local = client.local_data().await?.containers;
-    let lost = local.iter().filter(|data| data.group.contains(&request.service));
-    Ok(Report { text, warnings: lost.map(ToString::to_string).collect(), ..Report::default() })
+    Ok(Report { text, ..Report::default() })
 }
 
 async fn mark(

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use flocker_agent::context::Context;
+use flocker_agent::service::local_data::carrier;
 use flocker_agent::service::startup;
 use flocker_agent::volume::handover::bring_up_to_date;
 use flocker_api::{ApiError, Forecast, PlannedMove};
@@ -19,6 +20,7 @@ pub const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
 pub async fn forecast(cx: &Context, plan: &Move) -> Result<Forecast, ApiError> {
     Box::pin(super::pinned::check_move(cx, plan)).await?;
+    Box::pin(carrier::check(cx, plan.volume.id)).await?;
     let Move { service, volume, target } = plan;
     let copies = cx.placement(volume.id).map(|it| it.replicas);
     let has_copy = copies.as_ref().unwrap_or(&volume.birth.replicas).contains(target);

@@ -14,6 +14,7 @@ use flocker_agent::context::placement::{
     attributes, availability, cluster, last_move, leaves_with_drain, record_move, trash_units,
     volume_rules,
 };
+use flocker_agent::service::stateless::handover;
 use flocker_agent::service::turns::{consult, is_outdated};
 use flocker_agent::state::gate::Intent;
 use flocker_agent::state::turns::{Claim, Wait};
@@ -292,10 +293,15 @@ pub async fn move_idle(cx: &Arc<Context>, id: VolumeId, to: StoreId) -> Result<(
 /// What a drain of this node still waits for, each with why its last move failed. Global services stay.
 pub(crate) fn remaining(cx: &MoveContext) -> Vec<(Name, Option<String>)> {
     let view = cx.map_view();
-    let own: Vec<_> =
-        locked(&cx.services.stateless.state).own.values().map(|it| it.service).collect();
+    let mut own = handover::stranded(cx);
+    let failures = {
+        let state = locked(&cx.services.stateless.state);
+        own.extend(state.own.values().map(|it| it.service));
+        state.handover_failures.clone()
+    };
     let stateless = own.iter().filter_map(|it| view.service(it)).filter(|it| !it.options().global);
-    let mut all: Vec<_> = stateless.map(|it| (it.spec.name.clone(), None)).collect();
+    let mut all: Vec<_> =
+        stateless.map(|it| (it.spec.name.clone(), failures.get(&it.spec.id).cloned())).collect();
     let state = locked(&cx.balance);
     let mark = availability(&view, cx.me);
     for volume in view.volumes().map(|it| &it.spec).filter(|it| leaves_with_drain(cx, it, mark)) {

@@ -6,21 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::Context;
-use flocker_agent::context::capabilities::{Capability, lacks, require_upgraded};
+use flocker_agent::context::capabilities::require_upgraded;
 use flocker_agent::context::lookup::nodes::{edit, find};
-use flocker_agent::context::nodes::has_docker;
 use flocker_agent::context::placement::{
     availability, cluster, leaves_with_drain, needs_of, trash_units,
 };
-use flocker_agent::context::rpc_client::query_peer;
-use flocker_agent::rpc::{AddedRequest, BalanceRequest};
-use flocker_agent::service::local_data::refresh;
+use flocker_agent::rpc::BalanceRequest;
 use flocker_agent::service::stateless;
 use flocker_api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, StepState};
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, Name, StoreId};
 use flocker_floating::records::{Fitness, Floating};
-use flocker_gossip::map::{Edit, MapView, NodeChange};
+use flocker_gossip::map::{Edit, NodeChange};
 use flocker_gossip::model::Availability;
 use flocker_placement::drain::stranded;
 use flocker_placement::voters::MIN_VOTERS;
@@ -28,6 +25,7 @@ use flocker_records::{host_paths, local_data};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
+mod files;
 mod history;
 mod removal;
 
@@ -42,7 +40,6 @@ const MAX_WAIT: Duration = Duration::from_secs(86_400);
 /// A node that is down for less than this may still run its instances.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries that an error lists.
 const MAX_LISTED: usize = 20;
 
@@ -72,12 +69,12 @@ pub(super) async fn mark(
     let names = listed(nodes.iter().map(|it| cx.name_of(*it).to_string()), ", ");
     let (verb, is_drain) =
         (if nodes.len() == 1 { "is" } else { "are" }, mark >= Availability::Drained);
-    let Preview { mut report, stuck, remedy } =
-        if is_drain { preview(cx, &nodes, mark) } else { Preview::default() };
+    let mut found = if is_drain { preview(cx, &nodes, mark) } else { Preview::default() };
+    let lost = if is_drain { files::examine(cx, &nodes, &mut found).await } else { Vec::new() };
+    let Preview { mut report, stuck, remedy } = found;
     if is_drain {
         preview_addresses(cx, &nodes, &mut report);
     }
-    let lost = if is_drain { lost_files(cx, &nodes).await } else { Vec::new() };
     let slow = Vec::from_iter(report.moves.iter().flat_map(|it| estimate::slow_starts_in(cx, it)));
     report.notes.extend(lost.iter().chain(&slow).cloned());
     if request.dry_run {
@@ -137,35 +134,6 @@ fn set_availability(
         );
     }
     Ok(())
-}
-
-/// Names the files outside volumes that a drain of these nodes discards. They are measured now.
-async fn lost_files(cx: &Arc<Context>, nodes: &BTreeSet<StoreId>) -> Vec<String> {
-    let measure = |node: StoreId| async move {
-        let found: BTreeMap<String, String> = if node == cx.me {
-            refresh(cx).await?
-        } else {
-            query_peer(cx, node, &AddedRequest::MeasureLocalData, MEASURE_TIMEOUT).await?
-        };
-        let has_arrived = |view: &MapView| local_data::updates(view, &found).is_empty();
-        cx.until_map(has_arrived).await;
-        has_arrived(&cx.map_view()).then_some(node)
-    };
-    let live: Vec<_> =
-        nodes.iter().copied().filter(|node| cx.is_live(*node) && has_docker(cx, *node)).collect();
-    let able: Vec<_> =
-        live.iter().copied().filter(|node| !lacks(cx, *node, Capability::Images)).collect();
-    let measured = join_all(able.into_iter().map(measure)).await;
-    let unknown = live.iter().filter(|node| !measured.contains(&Some(**node))).map(|node| {
-        format!(
-            "{} did not list its containers' files outside volumes, which a move discards",
-            cx.name_of(*node)
-        )
-    });
-    let view = cx.map_view();
-    let lost = local_data::listed(&view)
-        .filter(|(service, node, _)| nodes.contains(node) && !service.options().global);
-    lost.map(|(.., data)| data.to_string()).chain(unknown).collect()
 }
 
 fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
@@ -244,7 +212,10 @@ fn preview(cx: &Context, nodes: &BTreeSet<StoreId>, mark: Availability) -> Previ
                 report.obstacles.push(format!("{name} cannot move: {why}"));
                 stuck.insert((name.clone(), ""));
             }
-            None if stateless::singleton::is_singleton(&view, service) => {
+            None if stateless::singleton::is_singleton(&view, service)
+                || local_data::listed(&view)
+                    .any(|(own, node, _)| own.id == service.id && nodes.contains(&node)) =>
+            {
                 report.notes.push(format!("{name} stops here before it starts on another node"));
             }
             None => report.notes.push(format!("{name} starts on other nodes before it stops here")),

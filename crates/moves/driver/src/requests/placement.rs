@@ -20,7 +20,6 @@ use flocker_gossip::map::{Edit, NodeChange};
 use flocker_gossip::model::RebalanceMode;
 use flocker_placement::moves::{Cluster, Relocation};
 use flocker_records::annotations::TOGETHER;
-use flocker_records::local_data;
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
@@ -75,10 +74,6 @@ async fn rebalance(
             continue;
         }
         let planned = shown(cx, &cluster, found);
-        let view = cx.map_view();
-        let lost =
-            local_data::listed(&view).filter(|(.., data)| data.group.contains(&planned.name));
-        report.notes.extend(lost.map(|(.., data)| data.to_string()));
         let slow = estimate::slow_starts_in(cx, &planned);
         report.notes.extend_from_slice(&slow);
         if dry_run {

@@ -61,6 +61,7 @@ impl Controller {
             gone
         };
         let Some(own) = gone else { return };
+        self.cx.services.stateless.note_idle_layer(own.service, self.cx.now());
         let (cx, view) = (Arc::clone(&self.cx), self.cx.map_view());
         let completes = updates::completes(&view, own.service, exit.how);
         let why = cx.health.oom_kills.explain(exit.how, cx.now());
