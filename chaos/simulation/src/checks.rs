@@ -11,6 +11,7 @@ pub(crate) mod dns;
 pub(crate) mod expected;
 pub(crate) mod floating;
 pub(crate) mod kept_history;
+pub(crate) mod layers;
 pub(crate) mod machines;
 pub(crate) mod members;
 pub(crate) mod pair;
@@ -36,6 +37,8 @@ pub(crate) enum Check {
     LostWritesKept,
     /// Earlier snapshots and branches outlast drains, removals and the replicas that repair drops.
     HistoryKept,
+    /// What a container has written outside its volumes is lost only in an update or a failover.
+    OwnFilesKept,
     /// No unforced command stops a member that a majority needs.
     MajorityKept,
     /// A member runs, and starts again, whatever happens to other nodes.

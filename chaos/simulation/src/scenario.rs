@@ -11,7 +11,7 @@ mod schedule;
 
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{
-    Check, data, dns, expected, floating, kept_history, machines, members, together,
+    Check, data, dns, expected, floating, kept_history, layers, machines, members, together,
 };
 use crate::cluster::{self, within};
 use crate::faults::lasting;
@@ -44,6 +44,7 @@ pub(crate) async fn run(arguments: &Arguments) {
         history().violate(Check::Converges, "", why);
     }
     data::verify(&[]);
+    layers::verify();
     history().hold(Check::NoPanic);
 }
 

@@ -167,6 +167,7 @@ pub(crate) struct Containers {
 
 impl Containers {
     pub(super) fn new(node: usize) -> Self {
+        checks::layers::of(node).exit_all();
         Self {
             node,
             clock: NodeClock::with_uptime(seconds(5.0..100.0)),
@@ -219,6 +220,7 @@ impl Containers {
         }
         container.note(&format!("starts release {}", container.release));
         checks::on_start(&container);
+        checks::layers::on_start(&container);
         self.docker_stops.send_if_modified(|stops| stops.remove(&group.service));
         self.running.entry(group.service).or_insert(container)
     }
@@ -252,6 +254,7 @@ impl Containers {
         if !container.is_stopping {
             container.note(&format!("exits ({how})"));
         }
+        checks::layers::of(self.node).exit(service);
         let Instance { volume, epoch, pid, .. } = container.instance();
         self.exits
             .send(Exit { service, volume, epoch, pid, how, asked: container.is_stopping })
@@ -328,6 +331,9 @@ impl Containers {
             }
             if let Some((_, how)) = exit.filter(|_| can_write) {
                 application::on_exit(container, how);
+            }
+            if can_write {
+                checks::layers::write(container, exit.is_some());
             }
             ended.extend(exit.map(|(_, how)| (*id, how)));
         }

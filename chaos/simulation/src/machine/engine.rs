@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker::engine::exec::Output;
+use flocker::engine::layer::Layers;
 use flocker::engine::{
     Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate,
     LogQuery, Order, ProcessGroup, Session, Stats, Stop,
@@ -145,6 +146,10 @@ impl Engine for SimulatedEngine {
 
     async fn prepare(&self, _: &Launch) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    fn layers(&self) -> Option<&dyn Layers> {
+        Some(checks::layers::of(self.machine.index))
     }
 
     async fn instances(&self) -> Vec<Instance> {
