@@ -13,6 +13,7 @@ pub mod monitor;
 pub mod pairs;
 pub mod progress;
 pub mod resizing;
+pub mod saving;
 pub mod secrets;
 pub mod startup;
 pub mod stateless;
@@ -34,6 +35,7 @@ pub fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
         docker_stops::spawn,
         mirrors::spawn,
         progress::spawn,
+        saving::spawn,
         startup::spawn,
         stateless::controller::spawn,
         turns::spawn,

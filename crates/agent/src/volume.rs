@@ -9,6 +9,7 @@
 pub mod announce;
 mod backoff;
 pub mod controller;
+mod deposed;
 mod diff;
 mod election_events;
 pub mod eligibility;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use flocker_agent::context::Context;
 use flocker_agent::context::error::of_backend;
+use flocker_agent::service::saving;
 use flocker_agent::volume::staging;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{VolumeId, WallTime};
@@ -46,7 +47,7 @@ async fn choose_snapshot(
         origin.point = upload.origin.point;
         origin.inconsistency = upload.origin.inconsistency.or(Some(lost));
     }
-    let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
+    let taken = saving::snapshot(cx, volume).await;
     taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
     Ok((None, cx.clock.wall(), origin))
 }

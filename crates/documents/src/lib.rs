@@ -103,7 +103,7 @@ pub use services::{
 pub use status::{
     Attention, BranchStatus, ClusterStatus, InstanceStatus, Liveness, NodeStatus, OperationStatus,
     PoolStatus, ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Severity, SpaceUsed,
-    Status, VolumeState, VolumeStatus,
+    Status, UnsavedStatus, VolumeState, VolumeStatus,
 };
 pub use tokens::{
     TokenCreate, TokenCreated, TokenList, TokenRevoke, TokenState, TokenStatus, TokensRevoked,

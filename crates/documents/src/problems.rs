@@ -224,6 +224,8 @@ pub enum ProblemKind {
     NoFailover,
     /// A volume's snapshots are failing.
     SnapshotsFailing,
+    /// A server does not save to its volume what it holds in memory.
+    SavesFailing,
     /// A volume has too few replicas.
     ReplicaMissing,
     /// A replica is beyond its lag limit.

@@ -177,6 +177,19 @@ pub struct VolumeStatus {
     /// The reason why snapshots are not being taken, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_error: Option<String>,
+    /// Present while a server has, or may have, changes that are only in its memory. No replica has those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsaved: Option<UnsavedStatus>,
+}
+
+/// The changes that a volume's Redis or Valkey has not saved yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct UnsavedStatus {
+    /// The age of the state that it has saved, if that is known.
+    pub age_ms: Option<u64>,
+    /// The reason why it does not save, if any.
+    pub error: Option<String>,
 }
 
 /// The state of a volume.

@@ -62,6 +62,7 @@ cfg_if::cfg_if! {
 
         pub use init_stub::IDLE_ENTRYPOINT;
         pub use mounts::has_empty_part;
+        pub(super) use mounts::is_writable_volume;
         pub use populate::is_used as is_volume_used;
         pub use shim::{SUBCOMMAND as ATTEND, run as attend};
     }

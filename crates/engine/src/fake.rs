@@ -16,10 +16,13 @@ use super::exec::Output;
 use super::holds::Holds;
 use super::layer::Layers;
 use super::layer::fake::FakeLayers;
+use super::server::Server;
 use super::{
     Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LogQuery,
     Order, Stats, Stop,
 };
+
+pub mod redis;
 
 /// What can be told to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,6 +77,7 @@ struct Faked {
     instance: Instance,
     holds: Holds,
     has_been_ready: bool,
+    server: Option<Arc<redis::FakeRedis>>,
 }
 
 impl FakeEngine {
@@ -128,6 +132,13 @@ impl FakeEngine {
     /// The service creates this file when it is next asked to stop.
     pub fn save_on_exit(&self, service: ServiceId, file: std::path::PathBuf) {
         self.state().saved_on_exit.insert(service, file);
+    }
+
+    /// Starts a server in the running service.
+    pub fn add_server(&self, service: ServiceId, server: redis::FakeRedis) {
+        if let Some(faked) = self.state().services.get_mut(&service) {
+            faked.server = Some(Arc::new(server));
+        }
     }
 
     /// The service ends by itself, by signal 9.
@@ -248,6 +259,7 @@ impl Engine for FakeEngine {
             instance: instance.clone(),
             holds: Holds::default(),
             has_been_ready: false,
+            server: None,
         };
         self.docker_stops.send_if_modified(|stops| stops.remove(&service));
         state.services.insert(service, faked);
@@ -309,6 +321,21 @@ impl Engine for FakeEngine {
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
         self.inject(Operation::Kill, service)?;
         self.end(service, Ended::Signal(9), true)
+    }
+
+    fn launch_of(&self, service: ServiceId) -> Option<Launch> {
+        Some(self.state().services.get(&service)?.launch.clone())
+    }
+
+    /// No guard holds it, so it exits at once.
+    async fn cut_off(&self, service: ServiceId) -> Result<(), EngineError> {
+        self.thaw(service, Hold::Lease)?;
+        self.stop(service, Duration::ZERO).await.map(drop)
+    }
+
+    async fn servers(&self, service: ServiceId, _: &[&str]) -> Vec<Arc<dyn Server>> {
+        let server = self.state().services.get(&service).and_then(|faked| faked.server.clone());
+        server.into_iter().map(|server| -> Arc<dyn Server> { server }).collect()
     }
 
     async fn ready(&self, service: ServiceId, deadline: Duration) -> Result<(), EngineError> {

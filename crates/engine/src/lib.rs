@@ -64,6 +64,7 @@ cfg_if::cfg_if! {
         mod process_tree;
         mod readiness;
         mod record;
+        pub mod server;
         mod watch;
 
         pub use cgroup::Cgroups;
@@ -319,6 +320,23 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// [`EngineError::NotHere`], [`EngineError::Stuck`] or [`EngineError::System`].
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError>;
+
+    /// What the running service was started with. It may lack its secrets.
+    fn launch_of(&self, service: ServiceId) -> Option<Launch>;
+
+    /// Disconnects a container from every network for good, kills the commands that run beside it, and asks it to
+    /// end. It stays frozen if it is: only the guard resumes it. Its mounts and privileges are the caller's to judge.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`], or [`EngineError::System`] if it may still be connected.
+    async fn cut_off(&self, service: ServiceId) -> Result<(), EngineError>;
+
+    /// The service's processes with one of these names whose working directory is on its volume.
+    async fn servers(
+        &self,
+        service: ServiceId,
+        programs: &[&str],
+    ) -> Vec<std::sync::Arc<dyn server::Server>>;
 
     /// Waits until it serves.
     ///

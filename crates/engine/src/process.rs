@@ -28,6 +28,7 @@ use super::layer::Layers;
 use super::log::{self, Journal};
 use super::record::{Record, boot_id};
 use super::secrets::Secrets;
+use super::server::Server;
 use super::watch::Running;
 use super::{
     Attached, CheckState, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery,
@@ -37,11 +38,13 @@ use super::{
 mod adopt;
 mod attach;
 mod config;
+mod cut_off;
 mod docker_stops;
 mod exec;
 mod layers;
 mod logs;
 mod ready;
+mod servers;
 mod standby;
 mod start;
 mod start_timeout;
@@ -381,6 +384,31 @@ impl Engine for ProcessEngine {
 
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
         self.end(&*self.inner.running(service)?).await
+    }
+
+    fn launch_of(&self, service: ServiceId) -> Option<Launch> {
+        Some(self.inner.running(service).ok()?.record.launch.clone())
+    }
+
+    async fn cut_off(&self, service: ServiceId) -> Result<(), EngineError> {
+        let running = self.inner.running(service)?;
+        let cgroup = self.inner.cgroup(&running).filter(Cgroup::has_container_box);
+        let cutting = tokio::task::spawn_blocking(move || {
+            let cgroup = cgroup.ok_or_else(|| io::Error::other("it is not a container"))?;
+            cut_off::cut_off(&cgroup, running.record.pid)?;
+            // A repeated signal makes many servers exit without saving.
+            if !running.asked.swap(true, Ordering::AcqRel) {
+                running.record.group().signal(rustix::process::Signal::TERM)?;
+            }
+            Ok(())
+        });
+        let outcome = cutting.await.map_err(io::Error::other).flatten();
+        outcome.map_err(|source| EngineError::System { action: "cut off", service, source })
+    }
+
+    async fn servers(&self, service: ServiceId, programs: &[&str]) -> Vec<Arc<dyn Server>> {
+        let Ok(running) = self.inner.running(service) else { return Vec::new() };
+        servers::find(&self.inner, &running, programs).await
     }
 
     async fn ready(&self, service: ServiceId, deadline: Duration) -> Result<(), EngineError> {

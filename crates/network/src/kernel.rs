@@ -7,6 +7,7 @@ use tokio::io::unix::AsyncFd;
 
 pub mod conntrack;
 pub(crate) mod frames;
+mod isolation;
 pub(crate) mod links;
 mod namespace;
 pub mod netlink;
@@ -15,6 +16,7 @@ mod route_monitor;
 pub mod sockets;
 pub(crate) mod tun;
 
+pub use isolation::disconnect;
 pub use links::node_routes;
 pub use namespace::Namespace;
 pub use route_monitor::RouteMonitor;

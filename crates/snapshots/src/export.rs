@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flocker_agent::catalog::browse::{Found, with_tree};
 use flocker_agent::context::error::of_backend;
 use flocker_agent::context::{Context, lookup};
+use flocker_agent::service::saving;
 use flocker_api::{
     ApiError, ErrorCode, ExportRequest, Exported, FilePath, Progress, StepState, VolumeChanged,
 };
@@ -179,7 +180,7 @@ pub async fn stream(
     let (snapshot, head) = match snapshot {
         Some(snapshot) => (snapshot, None),
         None => {
-            let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
+            let taken = saving::snapshot(cx, volume).await;
             taken
                 .map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
             let newest = blocking(cx, move |backend| Ok(backend.list(volume)?.pop())).await?;

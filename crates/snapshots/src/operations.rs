@@ -8,6 +8,7 @@ use flocker_agent::context::error::of_backend;
 use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
 use flocker_agent::context::{Context, progress};
 use flocker_agent::rpc::{Reply, Request, SnapshotCommand};
+use flocker_agent::service::saving;
 use flocker_api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 use flocker_base::clock::millis;
 use flocker_base::{StoreId, VolumeId};
@@ -148,7 +149,7 @@ pub async fn blocking<T: Send + 'static>(
 async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, ApiError> {
     let volume = spec(cx, volume)?;
     leads(cx, &volume)?;
-    let taken = Box::pin(cx.replicator.snapshot_now(volume.id)).await.map_err(|e| match e {
+    let taken = saving::snapshot(cx, volume.id).await.map_err(|e| match e {
         ReplicateError::Backend(error) => of_backend(&error),
         other => ApiError::new(ErrorCode::Fenced, other.to_string()).hint("try again in a moment"),
     })?;

@@ -7,6 +7,7 @@ mod local_data;
 mod mirrors;
 mod monitor;
 mod resizing;
+mod saving;
 mod stateless_executor;
 mod turns;
 mod updates;

@@ -236,6 +236,7 @@ fn copy_report(
         needs_decision: signals.needs_decision,
         damage: cx.volumes.verification.damage(volume).map(|why| cx.with_names(&why)),
         space: cx.health.space.volume(volume),
+        unsaved: cx.services.runs.unsaved.report(volume, now),
         snapshot_error: progress
             .get(&volume)
             .and_then(|p| p.snapshot_error.as_deref())

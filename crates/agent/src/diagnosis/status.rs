@@ -229,6 +229,7 @@ pub(super) fn volume_status(
         can_fail_over: fails_over.is_ok(),
         why_not: needs.or(fails_over.err().map(|blocked| blocked.why)),
         snapshot_error: holder.and_then(|(.., copy)| copy.snapshot_error.clone()),
+        unsaved: holder.and_then(|(.., copy)| copy.unsaved.clone()),
     };
     (status, at_risk)
 }

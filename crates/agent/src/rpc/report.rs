@@ -89,6 +89,9 @@ pub struct CopyReport {
     /// Why the master takes no snapshots, if so.
     #[serde(default)]
     pub snapshot_error: Option<String>,
+    /// What the master's servers hold only in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsaved: Option<flocker_documents::UnsavedStatus>,
     /// What is wrong with the copy, if anything is known to be.
     #[serde(default)]
     pub damage: Option<String>,

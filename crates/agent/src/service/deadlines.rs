@@ -1,5 +1,6 @@
 //! Tells the guard how long each service may run. A service with a volume never starts without a
-//! lease, none starts without the guard, and no deadline exceeds the lease.
+//! lease, none starts without the guard, and no deadline exceeds the lease, except that of a container
+//! which has been cut off from everything but its volume (`volume::deposed`).
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -199,12 +200,18 @@ fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
     let instances = locked(&cx.services.instances);
     let mut admitted = locked(&cx.volumes.admitted);
     admitted.retain(|service, _| instances.iter().all(|i| i.service != *service));
-    let starting =
-        admitted.iter().map(|(service, (volume, epoch))| (*service, *volume, *epoch, None));
-    let running = instances.iter().map(|i| (i.service, i.volume, i.epoch, i.to_resume));
+    let starting = admitted.iter().map(|(service, (volume, epoch))| {
+        (*service, *epoch, lease_end(&cx.leases, *volume, *epoch, now), None)
+    });
+    let running = instances.iter().map(|own| {
+        let grace_end = cx.services.runs.grace_periods.end_of(own);
+        let until = lease_end(&cx.leases, own.volume, own.epoch, now)
+            .or(grace_end.map(|end| end + fencing.freeze_lead));
+        (own.service, own.epoch, until, own.to_resume)
+    });
     let mut renewal = Renewal::default();
-    for (service, volume, epoch, stop) in running.chain(starting) {
-        let Some(until) = lease_end(&cx.leases, volume, epoch, now) else { continue };
+    for (service, epoch, until, stop) in running.chain(starting) {
+        let Some(until) = until else { continue };
         let never = until == BootTime::NEVER;
         let freeze_at = if never { until } else { until.saturating_sub(fencing.freeze_lead) };
         renewal.add((service, epoch), (freeze_at, until), stop, &cx.volumes.snapshotting);

@@ -9,8 +9,10 @@ use flocker_gossip::model::{RestartPolicy, ServiceSpec};
 use flocker_records::lifecycle::{policy, revision};
 use tokio::sync::Notify;
 
+pub(crate) mod grace;
 pub mod one_off;
 pub(crate) mod stops;
+pub(crate) mod unsaved;
 
 /// One start of a service that may exit for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub struct Runs {
     pub changed: Notify,
     pub one_offs: one_off::Sessions,
     pub stops: stops::Stops,
+    pub grace_periods: grace::GracePeriods,
+    pub unsaved: unsaved::UnsavedServers,
     /// How often each instance has exited by itself since it was last stopped.
     pub restarts: Mutex<HashMap<ServiceId, u32>>,
 }

@@ -2,6 +2,7 @@
 //! [`super::reconcile`] for the next step and runs it. Each volume runs one step at a time;
 //! different volumes run concurrently.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,7 +34,7 @@ use super::queue::{Next, WorkQueue};
 use super::reconcile::{Lease, ObservedState, Released, Step, Tries, next_step};
 use super::repair::{self, RepairPlanner};
 use super::triggers::Triggers;
-use super::{election_events, executor, lost_copy, presence, services, sole_voter};
+use super::{deposed, election_events, executor, lost_copy, presence, services, sole_voter};
 use crate::context::error::StepError;
 use crate::context::takeover::abstains;
 use crate::context::{Context, barrier};
@@ -83,6 +84,8 @@ struct Controller {
     kept: HashMap<VolumeId, BootTime>,
     /// Under which epoch a service was made ready that may have to be taken over.
     foreseen: HashMap<VolumeId, Epoch>,
+    /// When the services that run without a lease stop waiting for it.
+    frozen_until: HashMap<VolumeId, BootTime>,
     queue: WorkQueue,
     triggers: Triggers,
     /// What this node owes the replicas, with the services that have to be frozen for it.
@@ -111,6 +114,7 @@ pub async fn run(
         unwritable: HashMap::new(),
         kept: HashMap::new(),
         foreseen: HashMap::new(),
+        frozen_until: HashMap::new(),
         queue: WorkQueue::default(),
         triggers: Triggers::default(),
         duties: BTreeMap::new(),
@@ -257,12 +261,14 @@ impl Controller {
         for volume in due.volumes {
             let Some(listed) = view.volume(&volume) else {
                 owes |= self.duties.remove(&volume).is_some();
+                self.frozen_until.remove(&volume);
                 continue;
             };
             let spec = &listed.spec;
             self.tell_leases(spec);
             self.learn_master(volume);
             owes |= self.owe(spec);
+            self.time_freeze(volume);
             // What is under way concerns it when it ends.
             if !self.cx.volumes.locks.has_step(volume) {
                 let next = self.start_step(spec);
@@ -279,6 +285,16 @@ impl Controller {
             self.cx.refresh_routes();
         }
         self.cx.reconciled.send_modify(|n| *n = n.wrapping_add(1));
+    }
+
+    /// Limits the time for which a volume's services wait for its lease.
+    fn time_freeze(&mut self, volume: VolumeId) {
+        if self.cx.holds(volume).is_some() || self.cx.instance_of(volume).is_none() {
+            self.frozen_until.remove(&volume);
+        } else if let Entry::Vacant(entry) = self.frozen_until.entry(volume) {
+            let limit = entry.insert(self.cx.now() + deposed::MAX_WAIT_FOR_LEASE);
+            self.queue.looked(volume, Next::At(*limit));
+        }
     }
 
     /// Nobody tells that a late lease has run out: the volume is looked at then.
@@ -406,6 +422,7 @@ impl Controller {
             failures: failed.map_or(0, |(_, failures)| *failures),
             unable: is_lost || abstains(&self.cx, volume, !self.triggers.has_room()),
             disk_dead: self.cx.health.is_disk_dead(),
+            frozen_until: self.frozen_until.get(&volume).copied(),
         }
     }
 

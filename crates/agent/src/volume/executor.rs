@@ -15,7 +15,8 @@ use flocker_tasks::spawn_blocking;
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
 use super::{
-    emptying, handover, log_directory, presence, replica_gc, rewinds, services, staging, storage,
+    deposed, emptying, handover, log_directory, presence, replica_gc, rewinds, services, staging,
+    storage,
 };
 use crate::context::Context;
 use crate::context::error::StepError;
@@ -47,9 +48,9 @@ pub async fn run(
             tracing::warn!(
                 volume = %volume.name,
                 ?reason,
-                "killing a service that is no longer allowed to run here"
+                "ending the services that are no longer allowed to run here"
             );
-            services::kill_all(cx, volume.id).await.into_iter().collect()
+            Box::pin(deposed::end_all(cx, volume.id)).await
         }
         Step::Stop => match service.zip(permit) {
             Some((service, permit)) => {

@@ -76,6 +76,8 @@ pub struct Tries {
     pub unable: bool,
     /// Whether the disk below its volumes takes no writes: what runs here serves nobody well.
     pub disk_dead: bool,
+    /// When its services stop waiting for the lease, if they run here without one.
+    pub frozen_until: Option<BootTime>,
 }
 
 /// After so many failures to make its copy writable a master gives up: another may do better.
@@ -145,7 +147,7 @@ pub enum Step {
     },
     /// Stop asking.
     StandDown,
-    /// Kill the service at once: it has no right to run.
+    /// End the services, which have no right to run. They reach nothing but the volume until they have exited.
     Kill(KillReason),
     /// Stop the service in good order: its owner removed it, or wants it otherwise.
     Stop,
@@ -205,6 +207,8 @@ pub enum KillReason {
     Superseded,
     /// It runs under an epoch that this node no longer uses.
     OldEpoch,
+    /// Its lease was not renewed for so long that the guard is about to kill it.
+    Expired,
 }
 
 /// Decides the next step. The order of the rules is the order of their urgency: what may not run
@@ -300,6 +304,10 @@ fn as_other(observed: &ObservedState<'_>) -> Step {
                 Step::KeepTail { epoch }
             };
         }
+    }
+    let has_expired = observed.tries.frozen_until.is_some_and(|limit| observed.now >= limit);
+    if has_expired && observed.instance.is_some() {
+        return Step::Kill(KillReason::Expired);
     }
     match (reason_to_campaign(observed), observed.lease) {
         (Some(reason), Lease::None) => {

@@ -61,6 +61,7 @@ fn volume() -> VolumeStatus {
             head: Some(Head::new(Epoch::new(0, 2), 33)),
         }],
         snapshot_error: None,
+        unsaved: None,
         can_fail_over: true,
         why_not: None,
     }
@@ -118,6 +119,20 @@ fn mesh() -> Status {
             elapsed_ms: 61_000,
         }],
     }
+}
+
+#[test]
+fn a_replica_is_not_current_while_a_server_has_unsaved_changes() {
+    let shown = |age_ms, lag_ms| {
+        let unsaved = Some(flocker_documents::UnsavedStatus { age_ms, error: None });
+        let mut volume = VolumeStatus { unsaved, ..volume() };
+        volume.replicas[1].acked = true;
+        volume.replicas[1].lag_ms = Some(lag_ms);
+        values::of_replica_in(&volume, &volume.replicas[1]).1
+    };
+    assert_eq!(shown(Some(40_000), 0), format!("saved {} ago", values::span(40_000)));
+    assert!(shown(Some(40_000), 2_000).contains(" behind, saved "));
+    assert_eq!(shown(None, 0), "last save unknown");
 }
 
 #[test]

@@ -122,17 +122,34 @@ pub(super) const fn of_severity(severity: Severity) -> (Mark, &'static str) {
     }
 }
 
+const CURRENT: &str = "current";
+
 /// How a copy fares: its mark and its lag in words.
 pub(super) fn of_replica(replica: &ReplicaStatus) -> (Mark, String) {
     match (replica.acked, replica.lag_ms) {
-        (true, None | Some(0)) => (Mark::Good, "current".to_owned()),
+        (true, None | Some(0)) => (Mark::Good, CURRENT.to_owned()),
         (_, Some(lag)) => (Mark::Partly, format!("{} behind", span(lag))),
         (false, None) => (Mark::Unknown, "lag ?".to_owned()),
     }
 }
 
-/// The same, judged by how often its volume is snapshotted.
+/// The same with the age of the saved state, if a server has more in its memory.
 pub(super) fn of_replica_in(volume: &VolumeStatus, replica: &ReplicaStatus) -> (Mark, String) {
+    let (mark, lag) = of_snapshots(volume, replica);
+    let Some(unsaved) = &volume.unsaved else { return (mark, lag) };
+    let (saved_mark, saved) = match unsaved.age_ms {
+        Some(age) => {
+            let is_recent = age / 2 < volume.snapshot_every_ms && unsaved.error.is_none();
+            (if is_recent { Mark::Good } else { Mark::Partly }, format!("saved {} ago", span(age)))
+        }
+        None => (Mark::Unknown, "last save unknown".to_owned()),
+    };
+    let text = if lag == CURRENT { saved } else { format!("{lag}, {saved}") };
+    (if mark == Mark::Good { saved_mark } else { mark }, text)
+}
+
+/// A copy's lag, judged by how often its volume is snapshotted.
+fn of_snapshots(volume: &VolumeStatus, replica: &ReplicaStatus) -> (Mark, String) {
     let (mark, text) = of_replica(replica);
     match replica.lag_ms {
         _ if volume.snapshot_every_ms == NEVER_MS => (mark, "no periodic snapshots".to_owned()),

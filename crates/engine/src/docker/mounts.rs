@@ -91,6 +91,12 @@ pub fn has_empty_part(container: &Container, root: &Path) -> bool {
     })
 }
 
+/// Whether what the container writes in this directory is in its volume.
+pub(crate) fn is_writable_volume(container: &Container, directory: &Path) -> bool {
+    let mount = directory.to_str().and_then(|path| innermost(container, path));
+    of_volume(container).iter().any(|(_, target, read_only)| Some(*target) == mount && !read_only)
+}
+
 /// The target of the mount that this path of the container lies in.
 fn innermost<'a>(container: &'a Container, path: &str) -> Option<&'a str> {
     let targets = container.spec.options.mounts.iter().map(|it| it.target.as_str());

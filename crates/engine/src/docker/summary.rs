@@ -12,6 +12,7 @@ use serde_json::json;
 use super::attach::Console;
 use super::{DEFAULT_INSPECTION, Place, exec, init_stub, no_docker, words};
 use crate::exec::{Attached, Output, Session};
+use crate::server::Invocation;
 
 const TIMEOUT_SECONDS: u64 = 10;
 
@@ -28,6 +29,20 @@ pub(crate) async fn open(socket: &Path, place: &Place, what: &Session) -> Result
         drop(console.output.try_send(Output::Out(summary.into())));
     }
     Ok(attached)
+}
+
+/// How the container was started, with what its image adds.
+pub(crate) async fn invocation(socket: &Path, place: &Place) -> Option<Invocation> {
+    let client = super::connect_for(socket, TIMEOUT_SECONDS).await.ok()?;
+    let id = exec::container(&client, socket, place).await.ok()?;
+    let found = client.inspect_container(&id, None::<InspectContainerOptions>).await.ok()?;
+    let variables = found.config.and_then(|config| config.env).unwrap_or_default();
+    let variables = variables.iter().filter_map(|line| line.split_once('='));
+    Some(Invocation {
+        command: found.path.into_iter().chain(found.args.unwrap_or_default()).collect(),
+        environment: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        mounts: found.mounts.into_iter().flatten().filter_map(|mount| mount.destination).collect(),
+    })
 }
 
 async fn describe(client: &Client, id: String) -> Result<String, bollard::errors::Error> {

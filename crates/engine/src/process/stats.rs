@@ -56,7 +56,7 @@ fn describe(pid: u32) -> Option<Process> {
 }
 
 /// Reads each process of the service: of a container, those inside it.
-async fn each_process<T: Send + 'static>(
+pub(super) async fn each_process<T: Send + 'static>(
     inner: &Inner,
     running: &Running,
     read: fn(u32) -> Option<T>,

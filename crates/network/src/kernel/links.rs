@@ -179,6 +179,19 @@ impl Links {
         )
     }
 
+    /// The indices of all interfaces.
+    pub(crate) fn indices(&mut self) -> io::Result<Vec<u32>> {
+        let all = self.0.dump(RTM_GETLINK, &link_header(0, 0, 0))?;
+        let index = |link: &Vec<u8>| Some(u32::from_ne_bytes(*link.get(4..)?.first_chunk()?));
+        all.iter().map(index).collect::<Option<_>>().ok_or(io::ErrorKind::InvalidData.into())
+    }
+
+    pub(crate) fn set_down(&mut self, index: u32) -> io::Result<()> {
+        // The flags are empty, and the mask after them says which to change.
+        let header = [[0; 4], index.to_ne_bytes(), [0; 4], IFF_UP.to_ne_bytes()].concat();
+        self.change("disable an interface", RTM_SETLINK, 0, &[header])
+    }
+
     /// Enables one end of a veth pair that has no IP addresses. Without ARP, frames go to the sender's own MAC
     /// address, so both ends get the same.
     pub(crate) fn set_up_without_arp(&mut self, index: u32) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::Command;
 
 const CURRENT: &str = "/proc/thread-self/ns/net";
@@ -59,6 +61,21 @@ impl Namespace {
     pub(crate) fn node() -> io::Result<&'static Self> {
         static NODE: OnceLock<Namespace> = OnceLock::new();
         NODE.get().map_or_else(|| Self::open(CURRENT).map(|it| NODE.get_or_init(|| it)), Ok)
+    }
+
+    pub(crate) fn is_node(&self) -> io::Result<bool> {
+        Ok(self.id() == Self::node()?.id())
+    }
+
+    /// Opens a TCP connection from inside it.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let open = if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+        // Only root may enter a namespace, even its own.
+        let socket = if self.is_node()? { open() } else { self.enter(open) };
+        socket?.connect(to).await
     }
 
     /// Identifies it while it exists.

@@ -128,6 +128,12 @@ fn about_replicas(sources: &Sources, volume: &VolumeStatus) -> Vec<Finding> {
         let failing = Finding::warning(no_snapshots(), text).reason(why).caused_by(cause);
         found.push(failing.command(format!("flocker volume show {name}")));
     }
+    if let Some(why) = volume.unsaved.as_ref().and_then(|unsaved| unsaved.error.as_ref()) {
+        let text = format!("volume {name} may lack what its Redis or Valkey holds in memory");
+        let cause = volume.master.as_ref().map(|node| Kind::DiskFull.of_node(node));
+        let failing = Finding::warning(Kind::SavesFailing.of_volume(name), text);
+        found.push(failing.reason(why).caused_by(cause));
+    }
     for (store, copy) in sources.copies(volume.id) {
         let Some(why) = &copy.damage else { continue };
         let node = sources.name(store);

@@ -70,6 +70,7 @@ pub(super) fn copy_of(volume: VolumeId, head: Head) -> CopyReport {
         branches: Vec::new(),
         needs_decision: None,
         snapshot_error: None,
+        unsaved: None,
         damage: None,
         space: None,
         takeover: None,

@@ -321,6 +321,18 @@ fn an_expired_but_unsuperseded_master_asks_again_and_keeps_its_copy() {
 }
 
 #[test]
+fn a_frozen_service_is_ended_before_the_guard_kills_it() {
+    let spec = volume();
+    let mut now = observed(&spec, store(1));
+    now.late = true;
+    now.instance = Some(RunningInstance { epoch: Epoch::new(0, 4), ready: true, current: true });
+    now.tries.frozen_until = Some(now.now + Duration::from_millis(1));
+    assert_eq!(next_step(&now), Step::Rest);
+    now.tries.frozen_until = Some(now.now);
+    assert_eq!(next_step(&now), Step::Kill(KillReason::Expired));
+}
+
+#[test]
 fn a_release_to_another_is_left_to_it() {
     let spec = volume();
     let there = placement(&spec, store(1), 4);

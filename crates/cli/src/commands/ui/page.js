@@ -16,7 +16,11 @@ const MAX_CHIPS = 8;
 // With more nodes than this, each shows counts instead of its volumes.
 const MAX_DETAILED_NODES = 12;
 
-const lag = (replica) => (replica.lag_ms == null ? "lag unknown" : replica.lag_ms === 0 ? "in sync" : `${span(replica.lag_ms)} behind`);
+function lag(replica, { unsaved }) {
+  const behind = replica.lag_ms == null ? "lag unknown" : replica.lag_ms > 0 && `${span(replica.lag_ms)} behind`;
+  const saved = unsaved && (unsaved.age_ms == null ? "last save unknown" : `saved ${span(unsaved.age_ms)} ago`);
+  return [behind, saved].filter(Boolean).join(", ") || "in sync";
+}
 const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(byId("filter").value.toLowerCase()));
 const worstFirst = (items, isWell) => items.toSorted((a, b) => isWell(a) - isWell(b));
 const isDown = (status, name) => !status.nodes.some((node) => node.name === name && node.liveness === "live");
@@ -45,7 +49,7 @@ function nodeCard(node, { volumes, services }, isDense) {
   const masters = volumes.filter((volume) => volume.master === node.name);
   const replicas = volumes.filter((volume) => volume.master !== node.name && replicaOf(volume));
   const chip = (volume) =>
-    volume.master === node.name ? element("span", "chip master", `${volume.name}: master`) : element("span", "chip", `${volume.name}: ${lag(replicaOf(volume))}`);
+    volume.master === node.name ? element("span", "chip master", `${volume.name}: master`) : element("span", "chip", `${volume.name}: ${lag(replicaOf(volume), volume)}`);
   const isLive = node.liveness === "live";
   const title = element("strong", "", mark(node.liveness, node.name));
   return element(
@@ -90,7 +94,7 @@ function serviceRow(service, status) {
 }
 
 function volumeRow(volume, status) {
-  const replica = (copy) => element("span", "item", copy.node, " ", isDown(status, copy.node) ? element("span", "bad", "down") : muted(lag(copy)));
+  const replica = (copy) => element("span", "item", copy.node, " ", isDown(status, copy.node) ? element("span", "bad", "down") : muted(lag(copy, volume)));
   const replicas = volume.replicas.filter(({ node }) => node !== volume.master).map(replica);
   const level = status.member_volumes?.includes(volume.id) ? "muted" : "warn";
   const failover = volume.can_fail_over ? "yes" : element("span", level, "no", volume.why_not && `: ${volume.why_not}`);

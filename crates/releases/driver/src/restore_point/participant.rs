@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::rpc::{Capture, RoundReply, RoundStep};
+use flocker_agent::service::saving;
 use flocker_agent::service::updates::keep_snapshots;
 use flocker_base::sync::locked;
 use flocker_base::{Head, VolumeId};
@@ -91,7 +92,10 @@ async fn take_part(cx: Arc<Context>, round: Arc<SharedRound>, volume: VolumeId, 
     let capture = if is_taken {
         Capture::transient(Exclusion::Rival)
     } else {
-        capture(&cx, &round, volume).await
+        let saved = Box::pin(saving::save(&cx, volume)).await;
+        let capture = capture(&cx, &round, volume).await;
+        let unsaved = saved.err().map(|error| format!("its server did not save: {error}"));
+        Capture { fault: capture.fault.or(unsaved), ..capture }
     };
     if capture.fault.is_some() {
         round.step(Event::Excluded(volume, Exclusion::NotFrozen));
