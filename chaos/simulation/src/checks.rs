@@ -14,6 +14,7 @@ pub(crate) mod kept_history;
 pub(crate) mod layers;
 pub(crate) mod machines;
 pub(crate) mod members;
+pub(crate) mod memory;
 pub(crate) mod pair;
 pub(crate) mod promises;
 mod restored;

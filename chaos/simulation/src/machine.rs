@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) mod containers;
 pub(crate) mod docker;
 mod engine;
+pub(crate) mod memory;
 mod restic;
 
 use crate::history::history;

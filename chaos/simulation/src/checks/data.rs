@@ -8,7 +8,7 @@ use flocker_replicate::model::short_guid;
 use flocker_replicate::{Backend as _, SnapshotInfo};
 use flocker_simulator::now;
 
-use super::{Check, STOPPING};
+use super::{Check, STOPPING, memory};
 use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Loss, Outcome, Write, history};
@@ -105,7 +105,7 @@ pub(crate) fn on_command(number: usize) {
             all.retain(|snapshot| id.starts_with(&short_guid(&snapshot.guid)));
             all
         };
-        if let Some(content) = read_snapshots(volume, service, named).next() {
+        if let Some(content) = read_snapshots(volume, service, service.name, named).next() {
             history().targets.insert((number, service), content);
         }
     }
@@ -138,6 +138,9 @@ pub(crate) fn verify(members: &[usize]) {
                 }
                 if let Explanation::Exact(command) | Explanation::Earlier(command) = explanation {
                     history.spent.insert((command, service));
+                }
+                if explanation == Explanation::Failover {
+                    memory::verify_failover(&mut history, loss);
                 }
                 verify_kept(&mut history, loss, explanation, members);
             }
@@ -312,6 +315,9 @@ fn verify_kept(history: &mut History, loss: Loss, explanation: Explanation, memb
     }
     if is_stored(history, last.volume, last.service, loss.last) {
         history.hold(Check::LostWritesKept);
+        if members.contains(&last.node) && !may_be_dropped(history, &last) {
+            memory::verify_kept(history, loss.last);
+        }
     } else if !members.contains(&last.node) || may_be_dropped(history, &last) {
         history.excuse(Check::LostWritesKept);
     } else {
@@ -342,13 +348,24 @@ pub(super) fn is_stored(
     service: Service,
     write: usize,
 ) -> bool {
+    is_stored_in(history, volume, service, service.name, write)
+}
+
+/// The same for another of the service's files.
+pub(super) fn is_stored_in(
+    history: &History,
+    volume: VolumeId,
+    service: Service,
+    file: &str,
+    write: usize,
+) -> bool {
     let all = |backend: &MemoryBackend| {
         let branches = backend.branches(volume).unwrap_or_default();
         let mut snapshots = backend.list(volume).unwrap_or_default();
         snapshots.extend(branches.into_iter().flat_map(|branch| branch.snapshots));
         snapshots
     };
-    let mut stored = read_snapshots(volume, service, all).flatten();
+    let mut stored = read_snapshots(volume, service, file, all).flatten();
     stored.any(|stored| ancestors(history, stored).any(|ancestor| ancestor == write))
 }
 
@@ -356,9 +373,9 @@ pub(super) fn is_stored(
 fn read_snapshots(
     volume: VolumeId,
     service: Service,
+    name: &str,
     list: impl Fn(&MemoryBackend) -> Vec<SnapshotInfo>,
 ) -> impl Iterator<Item = Option<usize>> {
-    let name = service.name;
     let paths = [name.to_owned(), format!("{}/{name}", service.volume().unwrap_or_default())];
     let backends = cluster::machines().into_iter().flat_map(|machine| &machine.storage);
     let trees = backends.flat_map(move |backend| {

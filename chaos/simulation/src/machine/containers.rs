@@ -13,6 +13,7 @@ use flocker_base::{BootTime, Clock as _, Incarnation, ServiceId};
 use flocker_simulator::{NodeClock, now};
 use tokio::sync::{broadcast, mpsc, watch};
 
+use super::memory::Memory;
 use crate::checks;
 use crate::history::{Write, history};
 use crate::life::application;
@@ -50,6 +51,9 @@ pub(crate) struct Container {
     pub(super) client: Option<mpsc::Sender<Output>>,
     /// What a server that saves only on exit has acknowledged since its start.
     pub(crate) unsaved: Option<u32>,
+    pub(super) memory: Memory,
+    /// It has no network any more, and so no clients.
+    pub(super) is_cut_off: bool,
     next_write: Duration,
     last_write: Option<usize>,
 }
@@ -144,7 +148,10 @@ impl Container {
             is_on_exit: self.is_stopping,
         };
         let number = checks::data::record(write, self.last_write);
-        self.last_write = Some(number);
+        if self.last_write.replace(number).is_none() {
+            checks::memory::on_first_write(number, self.load());
+        }
+        self.remember(number);
         self.next_write = now() + WRITE_INTERVAL;
         if let Err(error) = fs::write(file, number.to_string()) {
             let text = format!("the directory of {} vanished while it ran: {error}", self.service);
@@ -160,6 +167,7 @@ pub(crate) struct Containers {
     /// Those that the guard knows, and Docker has yet to start.
     pub(super) starting: BTreeMap<ServiceId, ProcessGroup>,
     guard: Table,
+    is_disk_full: bool,
     pub(super) exits: broadcast::Sender<Exit>,
     pub(super) changed: watch::Sender<()>,
     pub(super) docker_stops: watch::Sender<BTreeSet<ServiceId>>,
@@ -174,6 +182,7 @@ impl Containers {
             running: BTreeMap::new(),
             starting: BTreeMap::new(),
             guard: Table::default().with_frozen_limit(FROZEN_LIMIT),
+            is_disk_full: false,
             exits: broadcast::Sender::new(256),
             changed: watch::Sender::new(()),
             docker_stops: watch::Sender::default(),
@@ -201,6 +210,8 @@ impl Containers {
             to_resume: None,
             client: None,
             unsaved: None,
+            memory: Memory::default(),
+            is_cut_off: false,
             next_write: now(),
             last_write: None,
         };
@@ -231,6 +242,7 @@ impl Containers {
         let group = try_pick(servers.map(|own| own.group))?;
         let container = self.running.get_mut(&group.service)?;
         container.note("is stopped through Docker");
+        container.save();
         (container.is_docker_stopped, container.ready_at) = (true, Duration::MAX);
         (container.is_ready, container.has_been_ready) = (false, false);
         self.docker_stops.send_if_modified(|stops| stops.insert(group.service));
@@ -255,6 +267,12 @@ impl Containers {
             container.note(&format!("exits ({how})"));
         }
         checks::layers::of(self.node).exit(service);
+        if container.is_stopping
+            && !self.is_disk_full
+            && let Some(last) = container.last_write
+        {
+            checks::memory::on_end_by_agent(last);
+        }
         let Instance { volume, epoch, pid, .. } = container.instance();
         self.exits
             .send(Exit { service, volume, epoch, pid, how, asked: container.is_stopping })
@@ -313,6 +331,7 @@ impl Containers {
     }
 
     pub(super) fn tick(&mut self, is_disk_full: bool) {
+        self.is_disk_full = is_disk_full;
         self.step_guard(Event::Tick);
         let now = now();
         let mut ended = Vec::new();
@@ -326,10 +345,15 @@ impl Containers {
             }
             let is_due = now >= container.next_write || exit.is_some();
             let can_write = !is_disk_full && !container.is_docker_stopped;
-            if is_due && can_write && container.launch.command[0] == "write" {
+            if is_due
+                && can_write
+                && !container.is_cut_off
+                && container.launch.command[0] == "write"
+            {
                 container.write();
             }
             if let Some((_, how)) = exit.filter(|_| can_write) {
+                container.save();
                 application::on_exit(container, how);
             }
             if can_write {

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flocker::engine::exec::Output;
 use flocker::engine::layer::Layers;
+use flocker::engine::server::Server;
 use flocker::engine::{
     Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate,
     LogQuery, Order, ProcessGroup, Session, Stats, Stop,
@@ -202,6 +203,28 @@ impl Engine for SimulatedEngine {
 
     async fn kill(&self, service: ServiceId) -> Result<Exit, EngineError> {
         self.end(service, Duration::ZERO).await
+    }
+
+    fn launch_of(&self, service: ServiceId) -> Option<Launch> {
+        self.with(service, |container| Launch::clone(&container.launch)).ok()
+    }
+
+    async fn cut_off(&self, service: ServiceId) -> Result<(), EngineError> {
+        self.with(service, |container| {
+            if container.is_docker_stopped {
+                let source = io::Error::other("its container is not running");
+                return Err(EngineError::System { action: "cut off", service, source });
+            }
+            container.note("is cut off");
+            container.is_cut_off = true;
+            container.is_stopping = true;
+            container.exit = Some((now() + seconds(0.05..1.5), Ended::Code(143)));
+            Ok(())
+        })?
+    }
+
+    async fn servers(&self, service: ServiceId, _: &[&str]) -> Vec<Arc<dyn Server>> {
+        self.with(service, Container::server).into_iter().flatten().collect()
     }
 
     async fn ready(&self, service: ServiceId, waited: Duration) -> Result<(), EngineError> {
