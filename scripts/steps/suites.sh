@@ -93,7 +93,7 @@ step_operations() {
   need_release
   need_backup_tools
   need_compose
-  need_packages bind9-dnsutils debootstrap knot lego openssl vde-switch vde-wirefilter
+  need_packages bind9-dnsutils debootstrap knot lego openssl python3-venv vde-switch vde-wirefilter
   command -v nginx >/dev/null || need_packages nginx-light
   command -v promtool >/dev/null || need_packages prometheus
   promtool check rules --lint-fatal docs/alerts.yml
@@ -105,6 +105,7 @@ step_operations() {
   scripts/checks/address
   scripts/checks/reboot "$FLOCKER_BIN"
   scripts/benchmarks/stalls
+  scripts/benchmarks/saving failover
 }
 
 step_members() {
