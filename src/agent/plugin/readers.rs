@@ -9,6 +9,7 @@ use std::time::Duration;
 use flocker_agent::catalog::browse::{Found, with_tree};
 use flocker_agent::catalog::selector::{Known, Timing};
 use flocker_agent::context::{Context, lookup};
+use flocker_agent::service::saving;
 use flocker_agent::state::docker_volumes::names;
 use flocker_agent::volume::staging::INCOMPLETE;
 use flocker_base::sync::locked;
@@ -205,7 +206,7 @@ async fn snapshot(cx: &Arc<Context>, target: &Target) -> Result<Found, ApiError>
         return Err(ApiError::new(ErrorCode::Fenced, text)
             .hint("run this there, or use 'flocker volume export' on any node"));
     }
-    let taken = Box::pin(cx.replicator.snapshot_now(id)).await;
+    let taken = saving::snapshot(cx, id).await;
     taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
     let unfilled = || ApiError::not_found(format!("volume {name} has not been filled yet"));
     let newest = blocking(cx, move |backend| Ok(backend.list(id)?.pop())).await?;
