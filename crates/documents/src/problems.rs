@@ -292,6 +292,8 @@ pub enum ProblemKind {
     ComposeRunning,
     /// A node lacks a service's shared path, or does not reach its file server.
     SharedStorageMissing,
+    /// No live node has files in a host path that a service reads.
+    HostFilesMissing,
     /// No node serves a floating address.
     AddressDown,
     /// The command that reassigns a floating address fails.

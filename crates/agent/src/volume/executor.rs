@@ -156,8 +156,7 @@ fn ensure_branch(
     keep: &Keep,
     guid: Guid,
 ) -> Result<(), BackendError> {
-    // A volume whose log is lost is writable, but has no live directory to give.
-    if (backend.log_directory(volume)?.is_none() && backend.live(volume)?.is_none())
+    if backend.live(volume)?.is_none()
         || backend.branches(volume)?.iter().any(|branch| branch.name == keep.name)
         || backend.branch(volume, keep)?.is_some()
     {
