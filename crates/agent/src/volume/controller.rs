@@ -289,7 +289,11 @@ impl Controller {
 
     /// Limits the time for which a volume's services wait for its lease.
     fn time_freeze(&mut self, volume: VolumeId) {
-        if self.cx.holds(volume).is_some() || self.cx.instance_of(volume).is_none() {
+        // A member is never frozen, because its lease has no end.
+        let is_frozen = self.cx.holds(volume).is_none()
+            && self.cx.instance_of(volume).is_some()
+            && !votes_alone(&self.cx.map_view(), volume);
+        if !is_frozen {
             self.frozen_until.remove(&volume);
         } else if let Entry::Vacant(entry) = self.frozen_until.entry(volume) {
             let limit = entry.insert(self.cx.now() + deposed::MAX_WAIT_FOR_LEASE);

@@ -182,6 +182,7 @@ fn parse(info: &str) -> Option<State> {
         // Before Redis 6.2. No save is older than the process.
         None => number("uptime_in_seconds").unwrap_or_default(),
     };
+    let length = number("rdb_last_bgsave_time_sec").unwrap_or_default();
     // A server that loads has nothing of its own, and a replica is about to get all data anew.
     let is_loading = is_set("loading") || is_set("master_sync_in_progress");
     (!is_set("aof_enabled")).then(|| State {
@@ -189,9 +190,8 @@ fn parse(info: &str) -> Option<State> {
         is_saving: is_set("rdb_bgsave_in_progress"),
         has_failed: fields.get("rdb_last_bgsave_status") == Some(&"err"),
         last_save,
-        age: seconds(
-            since_end.saturating_add(number("rdb_last_bgsave_time_sec").unwrap_or_default()),
-        ),
+        // Both times are cut to whole seconds, and a save must never seem newer than it is.
+        age: seconds(since_end) + seconds(length) + seconds(2),
         memory_bytes: number("used_memory").unwrap_or_default().min(1 << 50),
         children_cpu: cpu("used_cpu_sys_children") + cpu("used_cpu_user_children"),
         fork: Duration::from_micros(
@@ -214,7 +214,7 @@ mod tests {
         let expected = State {
             has_changes: true,
             last_save: 1_800_000_000,
-            age: Duration::from_secs(72),
+            age: Duration::from_secs(74),
             memory_bytes: 1 << 20,
             children_cpu: Duration::from_millis(1750),
             fork: Duration::from_micros(300),

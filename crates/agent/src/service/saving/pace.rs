@@ -23,7 +23,7 @@ pub(super) struct State {
     pub(super) has_failed: bool,
     /// When its last successful save ended, in seconds of its own clock.
     pub(super) last_save: u64,
-    /// How long ago that save began.
+    /// How long ago that save began, at most.
     pub(super) age: Duration,
     pub(super) memory_bytes: u64,
     /// The processor time of all its children that have exited.
