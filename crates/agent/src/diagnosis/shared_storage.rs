@@ -76,5 +76,5 @@ fn without_host_files(cx: &Context, view: &MapView, service: &ServiceSpec) -> Op
         ". Its files were on {}: bring them back, or copy them to another node",
         holders.join(", ")
     );
-    Some(Finding::critical(Kind::SharedStorageMissing.of_service(name), text).detail(&advice))
+    Some(Finding::critical(Kind::HostFilesMissing.of_service(name), text).detail(&advice))
 }
