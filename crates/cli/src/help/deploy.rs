@@ -76,7 +76,9 @@ networks, ports, profiles, restart, scale, tmpfs, volumes, volumes_from, deploy.
 deploy.resources, and container settings such as cap_add, devices, dns, init, labels and ulimits.
 
 Services that share a volume move together. Relative paths are copied to the nodes, and a writable
-one becomes a replicated volume. A service that writes to an absolute path stays on its node.
+one becomes a replicated volume. A path in the project's directory counts as relative.
+A service that writes to any other path stays on its node, and one that reads it runs only
+on nodes that have files there.
 docs/reference/COMPOSE-KEYS.md lists every key.
 ";
 
