@@ -7,7 +7,7 @@
 deploy() { printf 'FROM busybox:debian\nENV RELEASE=%s\n' "$1" >Dockerfile && flocker deploy --build --wait --timeout 120s; }
 runs_release() { [ "$(timeout 60 flocker run -T invoices </dev/null)" = "$1" ]; }
 has_archives() { [ "$(find "$(host_directory "$1")" -path '*/docker' -prune -o -path '*/images/index/*' ! -name '*.new' -print | wc -l)" = "$2" ]; }
-has_images() { [ "$(on "$1" docker images --quiet invoices | sort -u | wc -l)" = "$2" ]; }
+has_images() { [ "$(on "$1" docker images --quiet localhost:5999/invoices | sort -u | wc -l)" = "$2" ]; }
 # All at once, so that no node can fetch from another.
 prune() {
   on 1 docker "$1" prune --all --force &
@@ -16,14 +16,19 @@ prune() {
 }
 cat >compose.yaml <<'YAML'
 services:
-  invoices: {build: ., image: invoices, pull_policy: never, command: [printenv, RELEASE], x-flocker: {schedule: '0 4 1 1 *'}}
+  invoices:
+    build: .
+    image: localhost:5999/invoices
+    command: [sh, -c, 'echo $$RELEASE']
+    x-flocker: {schedule: '0 4 1 1 *'}
 YAML
 setup deploy 1
 setup deploy 2
+setup runs_release 2
 for host in 1 2; do check "host $host archives both releases" soon 60 has_archives "$host" 2; done
 
-setup prune image | tee said
-check "the prune deletes images" grep -q '^untagged: invoices' said
+setup prune image >said
+check "the prune deletes images" grep -q '^untagged: .*invoices' said
 check "the job runs after 'image prune'" runs_release 2
 for host in 1 2; do check "host $host has both releases again" soon 90 has_images "$host" 2; done
 

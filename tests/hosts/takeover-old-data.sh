@@ -5,7 +5,7 @@
 . "$(dirname "$0")/prelude.bash"
 
 read_volume() { docker run --rm --network none -v project_data:/data busybox:debian cat /data/row; }
-mount_volume() { docker run --rm --network none -v project_data:/data busybox:debian true; }
+mount_volume() { docker run --rm --network none -v project_data:/data busybox:debian sh -c :; }
 cat >compose.yaml <<'YAML'
 services:
   db:
@@ -19,6 +19,7 @@ mkdir uploads
 echo settings >db.conf
 setup "$COMPOSE_BIN" up -d
 setup docker exec project-db-1 sh -c 'echo old | tee /data/row >/uploads/row'
+setup mount_volume
 setup flocker deploy --take-over --wait --timeout 120s
 setup flocker exec -T db sh -c 'echo new | tee /data/row >/uploads/row'
 

@@ -24,6 +24,7 @@ pub mod fetch;
 use crate::context::Context;
 use crate::context::images::copies;
 use crate::context::replicas::{has_failover_candidate, replica_nodes};
+pub use archiving::have_archived;
 pub use fetch::{ImageError, check_architecture, have, have_as, pull};
 
 /// How often the wanted images are determined. Nothing announces that Docker has lost one, or that a pull has failed.

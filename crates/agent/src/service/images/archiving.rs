@@ -176,12 +176,7 @@ async fn execute(cx: &Context, image: &str, step: Step) -> bool {
             cx.events.add_news(cx.clock.wall(), "image.unprotected", image, text);
             false
         }
-        Step::Restore => {
-            let turn = cx.images.turn(image);
-            let _turn = turn.lock().await;
-            matches!(cx.images.local.architecture_of(image).await, Ok(Some(_)))
-                || restore(cx, image).await
-        }
+        Step::Restore => have_archived(cx, image).await,
         Step::Forget => on_disk(cx, move |archives| archives.remove(&name)).await.is_ok(),
     }
 }
@@ -205,6 +200,18 @@ async fn protect(cx: &Context, image: &str, digest: Option<String>) -> io::Resul
         }
     }
     on_disk(cx, move |archives| archives.append(&chunk).and_then(|()| archives.commit(&name))).await
+}
+
+/// Loads an image from this node's archive unless Docker has it. Returns false without a usable archive.
+pub async fn have_archived(cx: &Context, image: &str) -> bool {
+    let name = listed_name(image);
+    if !matches!(on_disk(cx, move |archives| archives.pieces(&name)).await, Ok(Some(_))) {
+        return false;
+    }
+    let turn = cx.images.turn(image);
+    let _turn = turn.lock().await;
+    let is_here = cx.images.local.architecture_of(image).await.is_ok_and(|found| found.is_some());
+    is_here || restore(cx, image).await
 }
 
 /// Loads an image from its archive, and returns whether that worked. The caller has the image's turn.

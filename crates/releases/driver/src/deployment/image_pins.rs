@@ -28,6 +28,8 @@ const MAX_IMAGES: usize = 50;
 pub async fn own(cx: &Context, images: &[String], tag: bool) -> Vec<(String, ImagePin)> {
     let mut found = Vec::new();
     for image in images.iter().filter(|it| is_name(it) && cx.docker.answers()).take(MAX_IMAGES) {
+        // Docker may have been pruned a moment ago.
+        Box::pin(have_archived(cx, image)).await;
         let Ok(Some(details)) = cx.images.local.details(image).await else { continue };
         let created = details.identity.created_ms();
         let ImageIdentity { id, architecture, mut digest, .. } = details.identity;
