@@ -26,7 +26,7 @@ x-notes: &notes
     - sh
     - -c
     - |
-      trap 'cat /sys/class/net/eth0/operstate >/data/exit; exit' TERM
+      trap 'cat /sys/class/net/eth0/operstate >/data/exit; sleep 1; exit' TERM
       echo started >/data/start; busybox httpd -h /data
       while :; do sleep 0.2; done
 services:
@@ -68,6 +68,8 @@ for service in stock locked hardened cache; do setup ask "$service" rpush jobs f
 for service in stock locked hardened; do check "$service is asked to save" soon 40 has_dump "$service"; done
 setup flocker snapshot create cache
 refute 'a cache is left alone' has_dump cache
+setup on 2 docker exec --detach "$(on 2 docker ps --quiet --filter name=notes)" \
+  sh -c 'until grep -q down /sys/class/net/eth0/operstate; do sleep 0.2; done; touch /data/exec'
 setup soon 120 is_replicated
 
 setup ip link set cable1 down
@@ -77,4 +79,5 @@ setup ip link set cable1 up
 setup soon 120 has_stepped_down
 check 'the old master keeps a branch' soon 60 branch notes
 equal 'it has what the service saved on exit, without a network' down "$(in_branch notes exit)"
+refute 'a command of exec does not resume with it' in_branch notes exec
 refute 'a container that could enable its network again is killed' in_branch router exit
