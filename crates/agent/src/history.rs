@@ -22,6 +22,8 @@ use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 mod copy;
+#[cfg(test)]
+mod sixty_days;
 mod survey;
 mod watch;
 

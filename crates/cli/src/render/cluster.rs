@@ -194,7 +194,7 @@ fn volume_block(text: &mut String, volume: &VolumeStatus, report: &StatusReport,
         let [live, snapshots] = [space.live_bytes, space.snapshot_bytes].map(values::bytes);
         let _ = writeln!(text, "      {live} of data, {snapshots} in snapshots");
     }
-    let mut branches = std::collections::BTreeMap::<_, Vec<&str>>::new();
+    let mut branches = BTreeMap::<_, Vec<&str>>::new();
     for branch in &volume.branches {
         branches.entry((&branch.name, branch.head)).or_default().push(branch.node.as_str());
     }
