@@ -12,6 +12,7 @@ use flocker_agent::context::nodes::old_node;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::node::image_store::is_name;
 use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::service::images::have_archived;
 use flocker_base::StoreId;
 use flocker_engine::docker::images::ImageIdentity;
 use flocker_gossip::model::{ContainerSpec, EngineKind, ImagePin, PullPolicy, ServiceSpec};
