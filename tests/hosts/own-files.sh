@@ -47,9 +47,9 @@ unchanged "after a move"
 check "a few files need no slower start" was_standby "$to"
 equal "what they wrote on exit came too" "exit exit" "$(inside db 'cat /app/exits') $(inside web 'cat /app/exits')"
 
-for service in db web; do
-  setup inside $service 'dd if=/dev/urandom of=/app/pages bs=1M count=40 2>/dev/null && rm /app/pending'
-done
+# Too much for a standby container, and too little to keep the follower in place.
+setup inside db 'dd if=/dev/urandom of=/app/pages bs=1M count=40 2>/dev/null && rm /app/pending'
+setup inside web 'dd if=/dev/urandom of=/app/pages bs=1M count=4 2>/dev/null && rm /app/pending'
 remember
 check "the node is drained" flocker node drain "$to" --timeout 120s
 check "both run elsewhere" soon 60 both_on "$(node_of db)"

@@ -16,6 +16,7 @@ use super::{Inner, ProcessEngine, Slot, standby};
 use crate::cgroup;
 use crate::docker::writable_layer::exchange::{self, ServiceLayers};
 use crate::docker::writable_layer::{self, layer_key};
+use crate::group::Stat;
 use crate::layer::{Layer, Layers};
 use crate::watch::Running;
 
@@ -73,7 +74,10 @@ impl Layers for ProcessEngine {
         let mut layers = Vec::new();
         for running in inner.running_with(service, key) {
             let container = inner.container_box(&running.record);
-            let pid = container.and_then(|cgroup| cgroup.pids().ok()?.first().copied());
+            // A later process may have another root, as in a nested container.
+            let pids = container.and_then(|cgroup| cgroup.pids().ok()).unwrap_or_default();
+            let first = pids.into_iter().filter_map(Stat::read).min_by_key(|it| it.start_ticks);
+            let pid = first.map(|process| process.pid);
             layers.extend(records.in_use(&running.record.group(), pid).await?);
         }
         layers.extend(records.idle(key).await?);
