@@ -10,9 +10,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{BootTime, StoreId};
+use flocker_base::BootTime;
 use flocker_engine::docker::images::archives::{Fallback, ImageArchives};
-use flocker_engine::docker::registry::short_name;
+use flocker_engine::docker::registry::{self, short_name};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ContainerSpec, PullPolicy};
 use flocker_releases_core::Retained;
@@ -21,7 +21,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
-use super::cleanup::{for_each_used, listed_name};
+use super::cleanup::{UNUSED_GRACE, for_each_used, listed_name};
 use crate::context::Context;
 
 /// The shortest time between two rounds. The arrival of an image changes the map, which starts one.
@@ -29,6 +29,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest, because nothing announces a prune.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// Each attempt on a full disk takes the free space down to the reserve for a while.
+const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The registries that keep an image after its tag has moved on. One's own is often cleaned up, or runs
+/// in this cluster.
+const PUBLIC_REGISTRIES: [&str; 8] = [
+    registry::DEFAULT,
+    "gcr.io",
+    "ghcr.io",
+    "lscr.io",
+    "mcr.microsoft.com",
+    "public.ecr.aws",
+    "quay.io",
+    "registry.k8s.io",
+];
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of an archive is read or written at a time.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -36,7 +50,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Where an image could be pulled from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Origin {
-    /// It was built or loaded, or may not be pulled.
+    /// It was built or loaded, may not be pulled, or is in no public registry.
     Local,
     /// One of Docker's official images, which need no login.
     Official,
@@ -51,6 +65,7 @@ impl Origin {
         let may_pull = pin.is_from_registry() && container.options.pull_policy != PullPolicy::Never;
         Some(match pin.digest.as_ref().filter(|_| may_pull) {
             None => Self::Local,
+            Some(digest) if !PUBLIC_REGISTRIES.contains(&registry::of(digest)) => Self::Local,
             Some(digest) if !short_name(digest).contains('/') => Self::Official,
             Some(digest) => Self::Registry(digest.clone()),
         })
@@ -65,8 +80,7 @@ enum Step {
     Forget,
 }
 
-/// What each image needs. An unused one keeps its archive until the cleanup has removed it from Docker,
-/// and so for the same grace period. Pure.
+/// What each image needs. An unused one keeps its archive for as long as it is in Docker. Pure.
 fn steps(
     used: &BTreeMap<String, Origin>,
     stored: &BTreeMap<String, Fallback>,
@@ -88,21 +102,14 @@ fn steps(
     all.into_iter().filter_map(|image| Some((image.clone(), step(image)?))).collect()
 }
 
-/// Registries limit how often they are asked, so only the node that pulled an image looks after it, for as
-/// long as that is a member.
-fn is_pulled_elsewhere(view: &MapView, me: StoreId, container: &ContainerSpec) -> bool {
-    let source = container.pin.as_ref().and_then(|pin| pin.source).filter(|source| *source != me);
-    source.and_then(|source| view.node(&source)).is_some_and(|node| !node.removed)
-}
-
 /// The images that this node is to protect if it has them.
-fn used(view: &MapView, me: StoreId, retained: &mut Retained) -> BTreeMap<String, Origin> {
+fn used(view: &MapView, retained: &mut Retained) -> BTreeMap<String, Origin> {
     let mut all = BTreeMap::new();
     for_each_used(view, retained, |_, container| {
         let image = listed_name(&container.pinned_image());
         match Origin::of(container) {
             Some(Origin::Local) => drop(all.insert(image, Origin::Local)),
-            Some(origin @ Origin::Registry(_)) if !is_pulled_elsewhere(view, me, container) => {
+            Some(origin @ Origin::Registry(_)) => {
                 all.entry(image).or_insert(origin);
             }
             _ => {}
@@ -126,10 +133,11 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
 async fn maintain(cx: &Context) -> io::Result<()> {
     let mut retained = Retained::default();
     let mut retries = BTreeMap::<String, BootTime>::new();
+    let mut last_used = BTreeMap::<String, BootTime>::new();
     let mut stored = sweep(cx).await?;
     loop {
         let view = cx.map_view();
-        let used = used(&view, cx.me, &mut retained);
+        let used = used(&view, &mut retained);
         let has_images = !used.is_empty() || !stored.is_empty();
         retries.retain(|_, at| cx.now() < *at);
         if has_images
@@ -137,11 +145,19 @@ async fn maintain(cx: &Context) -> io::Result<()> {
             && !cx.removed.is_set()
             && let Ok(tags) = cx.images.local.tags().await
         {
-            let in_docker = tags.into_iter().map(|(name, _)| name).collect();
+            let mut in_docker = BTreeSet::from_iter(tags.into_iter().map(|(name, _)| name));
+            // The cleanup leaves some tags in Docker for good, such as those of a stopped container.
+            last_used.retain(|image, _| stored.contains_key(image) && !used.contains_key(image));
+            for image in stored.keys().filter(|image| !used.contains_key(*image)) {
+                let since = *last_used.entry(image.clone()).or_insert_with(|| cx.now());
+                if cx.now() >= since + UNUSED_GRACE {
+                    in_docker.remove(image);
+                }
+            }
             for (image, step) in steps(&used, &stored, &in_docker) {
                 if !retries.contains_key(&image) {
-                    if !Box::pin(execute(cx, &image, step)).await {
-                        retries.insert(image, cx.now() + RETRY_INTERVAL);
+                    if let Some(pause) = Box::pin(execute(cx, &image, step)).await {
+                        retries.insert(image, cx.now() + pause);
                     }
                     stored = sweep(cx).await?;
                 }
@@ -162,22 +178,26 @@ async fn sweep(cx: &Context) -> io::Result<BTreeMap<String, Fallback>> {
     on_disk(cx, |archives| archives.sweep().and_then(|()| archives.list())).await
 }
 
-/// Returns whether it succeeded.
-async fn execute(cx: &Context, image: &str, step: Step) -> bool {
+/// After a failure, returns the wait until the next attempt.
+async fn execute(cx: &Context, image: &str, step: Step) -> Option<Duration> {
     let name = image.to_owned();
     match step {
         Step::Protect(digest) => {
-            let Err(error) = protect(cx, image, digest).await else { return true };
+            let error = protect(cx, image, digest).await.err()?;
             let text = format!(
                 "{} cannot archive image {image}, so a prune there deletes it: {error}",
                 cx.name
             );
             tracing::warn!("{text}");
             cx.events.add_news(cx.clock.wall(), "image.unprotected", image, text);
-            false
+            let is_full = error.kind() == io::ErrorKind::StorageFull;
+            Some(if is_full { FULL_DISK_RETRY_INTERVAL } else { RETRY_INTERVAL })
         }
-        Step::Restore => have_archived(cx, image).await,
-        Step::Forget => on_disk(cx, move |archives| archives.remove(&name)).await.is_ok(),
+        Step::Restore => (!have_archived(cx, image).await).then_some(RETRY_INTERVAL),
+        Step::Forget => {
+            let removed = on_disk(cx, move |archives| archives.remove(&name)).await;
+            removed.is_err().then_some(RETRY_INTERVAL)
+        }
     }
 }
 
@@ -248,15 +268,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_registrys_image_that_may_be_pulled_has_an_origin_there() {
-        let private = Origin::Registry("host.test/app@sha256:b".to_owned());
+    fn only_a_public_registrys_image_that_may_be_pulled_has_an_origin_there() {
+        let private = Origin::Registry("anna/app@sha256:b".to_owned());
         for (digest, pull_policy, expected) in [
             (None, PullPolicy::default(), Origin::Local),
             // The containerd image store gives a built image its id as a digest.
             (Some("app@sha256:a"), PullPolicy::default(), Origin::Local),
             (Some("postgres@sha256:b"), PullPolicy::default(), Origin::Official),
             (Some("postgres@sha256:b"), PullPolicy::Never, Origin::Local),
-            (Some("host.test/app@sha256:b"), PullPolicy::default(), private),
+            (Some("host.test/app@sha256:b"), PullPolicy::default(), Origin::Local),
+            (Some("anna/app@sha256:b"), PullPolicy::default(), private),
         ] {
             let digest = digest.map(str::to_owned);
             let pin = ImagePin { id: "sha256:a".to_owned(), digest, ..ImagePin::default() };

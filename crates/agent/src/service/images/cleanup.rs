@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the image of an expired revision is kept: a service and its history may arrive separately.
 const EXPIRED_GRACE: Duration = Duration::from_secs(4);
 /// How long any other unused image is kept: a deployment or a restore may be about to use it.
-const UNUSED_GRACE: Duration = Duration::from_secs(24 * 3600);
+pub(super) const UNUSED_GRACE: Duration = Duration::from_secs(24 * 3600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The time between two searches for tags that became unused while no agent ran.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
