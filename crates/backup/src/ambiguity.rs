@@ -6,20 +6,24 @@
 use flocker_agent::catalog::selector::format_time;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{VolumeId, WallTime};
-use flocker_protocol::backup::Backup;
+use flocker_protocol::backup::{Backup, Selection};
 
 use crate::archive::Archive;
 use crate::choice::Choice;
 use crate::saved::{Definitions, Repository};
 
-pub(crate) async fn require_clear(archive: &Archive, choice: &Choice) -> Result<(), ApiError> {
+pub(crate) async fn require_clear(
+    archive: &Archive,
+    selection: &Selection,
+    choice: &Choice,
+) -> Result<(), ApiError> {
     if archive.named.is_some() {
         return Ok(());
     }
     let catalog = archive.catalog().await?;
     match archive.at {
         Some(at) => require_kept(archive, &catalog, choice, at).await,
-        None => require_one_lineage(archive, &catalog, choice).await,
+        None => require_one_lineage(archive, &catalog, selection, choice).await,
     }
 }
 
@@ -27,6 +31,7 @@ pub(crate) async fn require_clear(archive: &Archive, choice: &Choice) -> Result<
 async fn require_one_lineage(
     archive: &Archive,
     catalog: &Definitions,
+    selection: &Selection,
     choice: &Choice,
 ) -> Result<(), ApiError> {
     for (volume, chosen) in &choice.backups {
@@ -35,6 +40,12 @@ async fn require_one_lineage(
             continue;
         }
         let mut older = namesakes(catalog, *volume);
+        if selection.volume.is_some() && selection.project.is_none() {
+            // The project may have come back under another name, such as that of a new checkout.
+            let all = catalog.repositories.iter();
+            older.extend(all.filter(|(_, it)| it.volume == repository.volume).map(|(id, _)| *id));
+            older.sort();
+        }
         older.retain(|other| other < volume);
         for earlier in older.into_iter().rev() {
             if let Some(last) = archive.history(catalog, earlier).await?.last() {
@@ -48,7 +59,9 @@ async fn require_one_lineage(
 fn two_volumes(repository: &Repository, earlier: &Backup, later: &Backup) -> ApiError {
     let describe = |backup: &Backup| {
         let time = format_time(backup.taken);
-        format!("--at {} ({time}, {} file(s))", backup.name(), backup.files)
+        let project = backup.project.as_ref().filter(|_| earlier.project != later.project);
+        let project = project.map(|name| format!("-p {name} ")).unwrap_or_default();
+        format!("{project}--at {} ({time}, {} file(s))", backup.name(), backup.files)
     };
     let text = format!(
         "volume {} was removed and created again, so its latest backup may lack the earlier data",

@@ -166,7 +166,7 @@ impl Coordinator<'_> {
             let archive =
                 Archive::open(Arc::clone(&cx), request.source.clone(), &request.selection).await?;
             let task = Task::new(&cx, archive, request).await?;
-            ambiguity::require_clear(&task.archive, &task.choice).await?;
+            ambiguity::require_clear(&task.archive, &task.request.selection, &task.choice).await?;
             Ok::<_, ApiError>(task)
         });
         let task = unless(self.transfer.abandoned.clone(), choosing).await?;

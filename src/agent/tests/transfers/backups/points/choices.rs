@@ -121,3 +121,16 @@ async fn a_plan_shows_the_time_in_its_zone_and_the_future_is_refused() {
     let error = restore(&cluster, &at(&local_time, replace())).await.unwrap_err();
     assert!(error.message.contains("is in the future"), "{error:?}");
 }
+
+#[tokio::test]
+async fn a_restore_of_a_volume_asks_although_the_project_has_another_name_now() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    let good = back_up_point(&cluster).await;
+    remove_project(&cluster).await;
+    cluster.try_up_as("main", SHOP, |_| {}).await.unwrap();
+    cluster.settle().await;
+    back_up(&cluster, volume("uploads")).await;
+    let asked = Restore { selection: volume("uploads"), ..replace() };
+    let error = restore(&cluster, &asked).await.unwrap_err();
+    assert!(error.hint.contains(&format!("-p test --at {good}")), "{error:?}");
+}
