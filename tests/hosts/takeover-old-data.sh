@@ -12,7 +12,10 @@ services:
     image: busybox:debian
     command: [sleep, '9999']
     stop_grace_period: 1s
-    volumes: ['data:/data', './uploads:/uploads', './db.conf:/db.conf']
+    volumes:
+      - data:/data
+      - {type: bind, source: ./uploads, target: /uploads, bind: {create_host_path: false}}
+      - ./db.conf:/db.conf
 volumes: {data: }
 YAML
 mkdir uploads

@@ -51,6 +51,7 @@ use flocker_model::PullPolicy;
 pub use build::Build;
 pub use canonical::{Canonical, canonical};
 pub use diagnostics::{Diagnostic, Severity};
+pub use mounts::RETIRED_SUFFIX;
 pub use positions::Positions;
 #[doc(hidden)]
 pub use storage::is_system_path;

@@ -9,6 +9,7 @@ use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, durable};
 use flocker_documents::directives::BLANK_ENTRY;
 use flocker_engine::docker::inventory::{Container, Daemon, Mount, Volume};
+pub use flocker_manifest::loader::RETIRED_SUFFIX;
 use flocker_manifest::project::{Origin, Project, VolumeSource};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,6 @@ use crate::of_docker;
 /// A start is tried so often, at this interval: the agent may still have a published port.
 const START_ATTEMPTS: u32 = 40;
 const START_INTERVAL: Duration = Duration::from_millis(500);
-/// Ends the name of a container that was taken over. Its successor has the name without it.
-pub const RETIRED_SUFFIX: &str = "-before-flocker";
 /// The restart policy under which Docker never starts a container.
 const NEVER: &str = "no";
 const JOURNAL_VERSION: u8 = 1;

@@ -139,6 +139,22 @@ fn borrowed(item: &Node, path: String, log: &mut Log) -> Option<Borrowed> {
     }
 }
 
+/// Ends the names that a takeover gives to Docker Compose's containers and to their data.
+pub const RETIRED_SUFFIX: &str = "-before-flocker";
+
+/// Whether a takeover has moved this path away. Its data is then in a volume.
+fn is_set_aside(path: &Path) -> bool {
+    let real = path.read_link().ok().zip(path.parent()).map(|(link, parent)| parent.join(link));
+    let path = real.as_deref().unwrap_or(path);
+    path.ancestors().any(|base| {
+        let mut name = base.as_os_str().to_owned();
+        name.push(RETIRED_SUFFIX);
+        let mut moved = PathBuf::from(name);
+        moved.extend(path.strip_prefix(base).into_iter().flatten());
+        moved.exists()
+    })
+}
+
 /// What an item mounts, or why it cannot be honoured and what to do.
 fn source(item: &Item) -> Result<Source, (String, &'static str)> {
     let is_in = |list: &[&str], option: &String| list.contains(&option.as_str());
@@ -173,7 +189,7 @@ fn source(item: &Item) -> Result<Source, (String, &'static str)> {
         }
         "bind" if item.anchored.is_some() && !item.source.starts_with('~') => {
             let path = normalize::clean(Path::new(path));
-            if item.must_exist && !path.exists() {
+            if item.must_exist && !path.exists() && !is_set_aside(&path) {
                 let what = format!("'{}' does not exist", read::shown(&item.source));
                 return Err((what, "create it, or set 'create_host_path: true'"));
             }

@@ -54,27 +54,32 @@ pub(crate) fn rename(path: &Path, relative: Option<&str>) -> Result<Option<PathB
     if is_configuration(path) || matches!(path.try_exists(), Ok(false)) {
         return Ok(None);
     }
-    let (base, below) = split(path, relative);
-    let rename = || -> io::Result<PathBuf> {
-        for number in 1..=MAX_KEPT {
-            let mut target = with_suffix(base, number);
-            target.extend(below.into_iter().flatten());
-            if target.symlink_metadata().is_err() {
-                create_parents(path, &target)?;
-                fs::rename(path, &target)?;
-                return Ok(target);
-            }
+    let failed =
+        |error: io::Error| ApiError::internal(format!("cannot move {}: {error}", path.display()));
+    let relative = relative.filter(|_| !path.is_symlink());
+    // Scripts may know a link's target by its own name.
+    let path =
+        if path.is_symlink() { path.canonicalize().map_err(failed)? } else { path.to_owned() };
+    let (base, below) = split(&path, relative);
+    let mut moved = rename_below(&path, base, below);
+    if moved.is_err() && below.is_some() {
+        // The project's directory is a file system of its own, or its parent is not the user's.
+        moved = rename_below(&path, &path, None);
+    }
+    moved.map(Some).map_err(failed)
+}
+
+fn rename_below(path: &Path, base: &Path, below: Option<&Path>) -> io::Result<PathBuf> {
+    for number in 1..=MAX_KEPT {
+        let mut target = with_suffix(base, number);
+        target.extend(below.into_iter().flatten());
+        if target.symlink_metadata().is_err() {
+            create_parents(path, &target)?;
+            fs::rename(path, &target)?;
+            return Ok(target);
         }
-        Err(io::ErrorKind::AlreadyExists.into())
-    };
-    rename().map(Some).map_err(|error| {
-        let target = with_suffix(base, 1);
-        ApiError::internal(format!(
-            "cannot move {} to {}: {error}",
-            path.display(),
-            target.display()
-        ))
-    })
+    }
+    Err(io::ErrorKind::AlreadyExists.into())
 }
 
 /// Creates the missing parents of `target` like those of `path`, so that no more users can read the data.
@@ -133,6 +138,21 @@ mod tests {
                 moved.parent().unwrap().metadata().unwrap().permissions().mode() & 0o007,
                 path.parent().unwrap().metadata().unwrap().permissions().mode() & 0o007
             );
+        }
+    }
+
+    #[test]
+    fn a_links_target_is_renamed_and_so_is_a_path_that_cannot_leave_its_project() {
+        let top = tempfile::tempdir().unwrap();
+        let top = top.path().canonicalize().unwrap();
+        for directory in ["disk/photos", "shop/data"] {
+            fs::create_dir_all(top.join(directory)).unwrap();
+        }
+        std::os::unix::fs::symlink("../disk/photos", top.join("shop/media")).unwrap();
+        fs::File::create_new(top.join("shop-before-flocker")).unwrap();
+        for (name, expected) in [("media", "disk/photos"), ("data", "shop/data")] {
+            let moved = rename(&top.join("shop").join(name), Some(name)).unwrap();
+            assert_eq!(moved, Some(with_suffix(&top.join(expected), 1)));
         }
     }
 

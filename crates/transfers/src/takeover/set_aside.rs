@@ -138,7 +138,7 @@ impl Coordinator {
             match moved {
                 Ok(None) => {}
                 Ok(Some(path)) => notes.push(format!(
-                    "the old files of {place} are now in {}, so a script that reads them fails",
+                    "the old files of {place} are now in {}: check the scripts that used them",
                     path.display()
                 )),
                 Err(error) => warnings.push(format!(

@@ -2,6 +2,8 @@
 //! A takeover moves only the data away.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -50,20 +52,31 @@ fn path_of(origin: &Origin) -> Option<&Path> {
     }
 }
 
-/// Whether Git tracks a file there, other than a placeholder such as `.gitkeep`. In doubt it does.
+/// Whether Git tracks a file there, other than a placeholder such as `.gitkeep` or a README. In doubt it does.
 async fn is_tracked(path: &Path) -> bool {
     let Some(checkout) = path.ancestors().skip(1).find(|above| above.join(".git").exists()) else {
         return false;
     };
     let mut git = Command::new("git");
     git.args(["--literal-pathspecs", "ls-files", "-z", "--"]).arg(path).current_dir(checkout);
+    // Git refuses to read another user's checkout as root, because its settings can run programs.
+    if rustix::process::geteuid().is_root()
+        && let Ok(owner) = checkout.metadata()
+        && owner.uid() != 0
+    {
+        git.uid(owner.uid()).gid(owner.gid()).env_remove("HOME");
+    }
     let listing = git.stdin(Stdio::null()).kill_on_drop(true).output();
     match tokio::time::timeout(GIT_TIMEOUT, listing).await {
         Ok(Ok(output)) if output.status.success() => {
             let files = output.stdout.split(|byte| *byte == 0);
             let mut names = files.filter_map(|file| file.rsplit(|byte| *byte == b'/').next());
-            names.any(|name| name.first().is_some_and(|first| *first != b'.'))
+            names.any(|name| {
+                !(name.is_empty() || name.starts_with(b".") || name.starts_with(b"README"))
+            })
         }
+        // Nobody uses Git on this machine.
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => false,
         _ => true,
     }
 }
@@ -78,7 +91,7 @@ mod tests {
     async fn only_paths_that_hold_nothing_but_data_may_be_moved() {
         let top = tempfile::tempdir().unwrap();
         let script = "mkdir app settings keys src uploads logs
-            touch app/Dockerfile settings/app.env keys/key src/main.py uploads/photo logs/.gitkeep
+            touch app/Dockerfile settings/app.env keys/key src/main.py uploads/photo logs/.gitkeep logs/README.md
             touch nginx.conf app.db
             echo 'services:
               web:
