@@ -26,7 +26,7 @@ use super::docker::{self, layer_usage};
 use super::exec::{Overrides, Process, Session};
 use super::layer::Layers;
 use super::log::{self, Journal};
-use super::record::{Record, boot_id};
+use super::record::{Marker, Record, boot_id};
 use super::secrets::Secrets;
 use super::server::Server;
 use super::watch::Running;
@@ -393,8 +393,13 @@ impl Engine for ProcessEngine {
     async fn cut_off(&self, service: ServiceId) -> Result<(), EngineError> {
         let running = self.inner.running(service)?;
         let cgroup = self.inner.cgroup(&running).filter(Cgroup::has_container_box);
+        let records = self.inner.config.records();
         let cutting = tokio::task::spawn_blocking(move || {
             let cgroup = cgroup.ok_or_else(|| io::Error::other("it is not a container"))?;
+            // A full disk is no reason to lose the service's memory.
+            if let Err(error) = running.record.mark(&records, Marker::CutOff) {
+                tracing::warn!(%service, %error, "cannot record that a service is cut off");
+            }
             cut_off::cut_off(&cgroup, running.record.pid)?;
             // A repeated signal makes many servers exit without saving.
             if !running.asked.swap(true, Ordering::AcqRel) {

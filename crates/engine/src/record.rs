@@ -14,7 +14,15 @@ use super::{Launch, ProcessGroup, health};
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 1 << 20;
 const EXTENSION: &str = "instance";
-const READY_EXTENSION: &str = "ready";
+
+/// What has happened to a process since its start. Each is a file beside its record.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Marker {
+    /// It has been ready.
+    Ready,
+    /// It has no network any more.
+    CutOff,
+}
 
 /// One started service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,15 +59,14 @@ impl Record {
             .map_err(io::Error::other)
     }
 
-    /// Records that this process has been ready.
-    pub(super) fn mark_ready(&self, folder: &Path) -> io::Result<()> {
-        let marker = ready_path(folder, self.launch.service);
+    pub(super) fn mark(&self, folder: &Path, marker: Marker) -> io::Result<()> {
+        let marker = marker_path(folder, self.launch.service, marker);
         durable::write_plain(&marker, self.process_id().as_bytes(), 0o600).map_err(io::Error::other)
     }
 
     /// A marker that is unreadable, or belongs to another process, does not count.
-    pub(super) fn is_marked_ready(&self, folder: &Path) -> bool {
-        std::fs::read_to_string(ready_path(folder, self.launch.service))
+    pub(super) fn is_marked(&self, folder: &Path, marker: Marker) -> bool {
+        std::fs::read_to_string(marker_path(folder, self.launch.service, marker))
             .is_ok_and(|marker| marker == self.process_id())
     }
 
@@ -69,7 +76,9 @@ impl Record {
 
     pub(super) fn remove(folder: &Path, service: ServiceId) -> io::Result<()> {
         // A marker that stays behind matches no later process.
-        std::fs::remove_file(ready_path(folder, service)).ok();
+        for marker in [Marker::Ready, Marker::CutOff] {
+            std::fs::remove_file(marker_path(folder, service, marker)).ok();
+        }
         match std::fs::remove_file(path(folder, service)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
             _ => Ok(()),
@@ -102,8 +111,11 @@ fn path(folder: &Path, service: ServiceId) -> PathBuf {
     folder.join(format!("{service}.{EXTENSION}"))
 }
 
-fn ready_path(folder: &Path, service: ServiceId) -> PathBuf {
-    path(folder, service).with_extension(READY_EXTENSION)
+fn marker_path(folder: &Path, service: ServiceId, marker: Marker) -> PathBuf {
+    path(folder, service).with_extension(match marker {
+        Marker::Ready => "ready",
+        Marker::CutOff => "cut-off",
+    })
 }
 
 /// This boot's id, as the kernel tells it.
@@ -180,13 +192,13 @@ mod tests {
     fn a_readiness_marker_counts_only_for_its_own_process() {
         let folder = tempfile::tempdir().expect("folder");
         let folder = folder.path();
-        assert!(!record().is_marked_ready(folder));
-        record().mark_ready(folder).expect("marks");
-        assert!(record().is_marked_ready(folder));
-        assert!(!Record { start_ticks: 100, ..record() }.is_marked_ready(folder));
-        assert!(!Record { boot: "c".to_owned(), ..record() }.is_marked_ready(folder));
+        assert!(!record().is_marked(folder, Marker::Ready));
+        record().mark(folder, Marker::Ready).expect("marks");
+        assert!(record().is_marked(folder, Marker::Ready));
+        assert!(!Record { start_ticks: 100, ..record() }.is_marked(folder, Marker::Ready));
+        assert!(!Record { boot: "c".to_owned(), ..record() }.is_marked(folder, Marker::Ready));
         assert_eq!(Record::load_all(folder).expect("loads"), []);
         Record::remove(folder, record().launch.service).expect("removes");
-        assert!(!record().is_marked_ready(folder));
+        assert!(!record().is_marked(folder, Marker::Ready));
     }
 }

@@ -25,8 +25,8 @@ use crate::state::runs::one_off::is_one_off;
 pub(super) const MAX_WAIT_FOR_LEASE: Duration = Duration::from_secs(55);
 /// The longest grace period. The volume can be neither a replica nor served here meanwhile.
 const MAX_GRACE: Duration = Duration::from_secs(120);
-/// A host path may be on a network file system that does not answer.
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// A host path or the state directory may be on a disk that does not answer.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(10);
 /// With one of these, a container could enable its interfaces again, or open files outside its mounts.
 const ESCAPING_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "DAC_READ_SEARCH", "BPF", "SYS_BOOT"];
 
@@ -35,7 +35,10 @@ pub(super) async fn end_all(cx: &Context, volume: VolumeId) -> Result<(), StepEr
     let instances = cx.instances_of(volume);
     // Services of one volume can talk through it, so none resumes before the others are cut off or dead.
     let outcomes = join_all(instances.iter().map(|own| cut_off_or_kill(cx, own))).await;
-    let cut_off = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let Ok(cut_off) = outcomes.into_iter().collect::<Result<Vec<_>, _>>() else {
+        // A service without a network must not be left to resume with the lease.
+        return services::kill_all(cx, volume).await.into_iter().collect();
+    };
     join_all(cut_off.into_iter().flatten().map(|own| let_exit(cx, own))).await.into_iter().collect()
 }
 
@@ -47,14 +50,19 @@ async fn cut_off_or_kill<'a>(
     cx.services.readiness.forget(instance.service);
     let Some(launch) = cx.engine.launch_of(instance.service) else { return Ok(None) };
     let name = launch.name.clone();
-    let inspection = spawn_blocking(move || obstacle(&launch, Path::is_file));
-    let reason = match timeout(INSPECTION_TIMEOUT, inspection).await {
-        Ok(Ok(None)) => match cx.engine.cut_off(instance.service).await {
-            Ok(()) => return Ok(Some(instance)),
-            Err(error) => error.to_string(),
-        },
-        Ok(Ok(Some(reason))) => reason,
-        Ok(Err(_)) | Err(_) => "its host paths cannot be inspected".to_owned(),
+    let attempt = async {
+        match spawn_blocking(move || obstacle(&launch, Path::is_file)).await {
+            Ok(None) => {
+                cx.engine.cut_off(instance.service).await.map_err(|error| error.to_string())
+            }
+            Ok(Some(reason)) => Err(reason),
+            Err(error) => Err(error.to_string()),
+        }
+    };
+    let reason = match timeout(CUT_OFF_TIMEOUT, attempt).await {
+        Ok(Ok(())) => return Ok(Some(instance)),
+        Ok(Err(reason)) => reason,
+        Err(_elapsed) => "a disk does not answer".to_owned(),
     };
     tracing::warn!(service = %name, reason, "killing a service that cannot be cut off");
     services::kill(cx, instance.service).await.map(|()| None)

@@ -7,21 +7,22 @@ use rustix::process::Signal;
 
 use super::ProcessEngine;
 use crate::group::Sent;
-use crate::record::Record;
+use crate::record::{Marker, Record};
 use crate::watch::Running;
 
 impl ProcessEngine {
     pub(super) fn adopt(&self, record: Record) {
         let (service, pid) = (record.launch.service, record.pid);
         let group = record.group();
-        // A container whose address nobody wrote down cannot be served.
-        let is_whole = record.address != SocketAddr::new(record.launch.host, 0);
+        // A container cannot be served if nobody wrote down its address, or if it has lost its network.
+        let is_whole = record.address != SocketAddr::new(record.launch.host, 0)
+            && !record.is_marked(&self.inner.config.records(), Marker::CutOff);
         let same_boot = record.boot == self.inner.boot;
         let cgroup = self.inner.enclosing(&record);
         match Running::adopt(record, cgroup).filter(|_| same_boot && is_whole) {
             Some(mut running) => {
                 running.has_been_ready =
-                    running.record.is_marked_ready(&self.inner.config.records()).into();
+                    running.record.is_marked(&self.inner.config.records(), Marker::Ready).into();
                 if self.inner.cgroup(&running).is_some_and(|cgroup| cgroup.is_frozen()) {
                     running.hold_for_lease();
                 }

@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 use super::{Inner, ProcessEngine};
 use crate::docker::exec::{self, Failure};
 use crate::health::{self, Course, Health};
+use crate::record::Marker;
 use crate::watch::Running;
 use crate::{CheckState, EngineError, readiness};
 
@@ -70,7 +71,7 @@ fn mark_ready(inner: &Inner, running: Arc<Running>) {
     }
     let folder = inner.config.records();
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = running.record.mark_ready(&folder) {
+        if let Err(error) = running.record.mark(&folder, Marker::Ready) {
             let service = &running.record.launch.name;
             tracing::warn!(%service, %error, "cannot record that the service has been ready");
         }
