@@ -47,7 +47,9 @@ async fn choose_snapshot(
         origin.point = upload.origin.point;
         origin.inconsistency = upload.origin.inconsistency.or(Some(lost));
     }
-    let taken = saving::snapshot(cx, volume).await;
+    let unsaved = Box::pin(saving::save(cx, volume)).await.err();
+    origin.inconsistency = origin.inconsistency.or(unsaved.map(|error| error.consequence()));
+    let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
     taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
     Ok((None, cx.clock.wall(), origin))
 }

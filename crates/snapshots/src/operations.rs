@@ -149,7 +149,8 @@ pub async fn blocking<T: Send + 'static>(
 async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, ApiError> {
     let volume = spec(cx, volume)?;
     leads(cx, &volume)?;
-    let taken = saving::snapshot(cx, volume.id).await.map_err(|e| match e {
+    let unsaved = Box::pin(saving::save(cx, volume.id)).await.err();
+    let taken = Box::pin(cx.replicator.snapshot_now(volume.id)).await.map_err(|e| match e {
         ReplicateError::Backend(error) => of_backend(&error),
         other => ApiError::new(ErrorCode::Fenced, other.to_string()).hint("try again in a moment"),
     })?;
@@ -165,7 +166,8 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
     let expiry = |head| {
         format!("snapshot {head} may expire after {kept}; to keep it, use 'flocker snapshot name'")
     };
-    let warnings = newest.iter().map(expiry).collect();
+    let warnings =
+        newest.iter().map(expiry).chain(unsaved.map(|error| error.consequence())).collect();
     Ok(VolumeChanged { snapshot: newest, warnings, ..changed(&volume.name, text) })
 }
 

@@ -259,8 +259,8 @@ async fn save_one(cx: &Context, server: &dyn Server) -> Result<(), SaveError> {
     }
 }
 
-/// Takes a snapshot that has what the volume's servers hold in memory. If one cannot save, its files are still
-/// worth keeping.
+/// Takes a snapshot for a reader of the volume's files. If a server cannot be asked to save, the reader gets the dump
+/// that it would find under Docker: its script may have had the server save by other means.
 ///
 /// # Errors
 /// Those of [`flocker_replicate::Replicator::snapshot_now`].

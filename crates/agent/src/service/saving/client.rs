@@ -34,6 +34,14 @@ pub enum SaveError {
     Slow,
 }
 
+impl SaveError {
+    /// What this means for a snapshot or backup that is taken anyway.
+    #[must_use]
+    pub fn consequence(&self) -> String {
+        format!("it may lack what Redis or Valkey holds in memory: {self}")
+    }
+}
+
 /// The text of a reply, or that of an error. Of a list, its last item.
 type Reply = Result<String, String>;
 

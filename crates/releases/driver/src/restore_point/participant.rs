@@ -94,7 +94,7 @@ async fn take_part(cx: Arc<Context>, round: Arc<SharedRound>, volume: VolumeId, 
     } else {
         let saved = Box::pin(saving::save(&cx, volume)).await;
         let capture = capture(&cx, &round, volume).await;
-        let unsaved = saved.err().map(|error| format!("its server did not save: {error}"));
+        let unsaved = saved.err().map(|error| error.consequence());
         Capture { fault: capture.fault.or(unsaved), ..capture }
     };
     if capture.fault.is_some() {
