@@ -348,6 +348,27 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_on_0_5_hears_of_its_host_paths_and_volumes() {
+        let binds = Setting { name: "docker.Binds".into(), value: "[\"/films:/films:ro\"]".into() };
+        let library = Container {
+            name: "library".to_owned(),
+            definition: vec![binds],
+            ..Container::default()
+        };
+        let db = Service { name: "db".to_owned(), has_volume: true, dependencies: Vec::new() };
+        let facts = Facts {
+            ahead: ["0.6.0"].into(),
+            containers: vec![library, Container::default()],
+            services: vec![db, Service::default()],
+            ..Facts::default()
+        };
+        let found: Vec<_> =
+            facts.actions().into_iter().map(|action| (action.change, action.affects)).collect();
+        let expected = [("host-paths", "library"), ("history", "db"), ("refusals", "scripts")];
+        assert_eq!(found, expected.map(|(change, subject)| (change, [subject.to_owned()].into())));
+    }
+
+    #[test]
     fn an_instance_is_depended_on_by_the_name_of_its_set() {
         let name = |text: &str| text.parse::<Name>().expect("is a name");
         let mut project = ProjectSpec::new(name("shop"));

@@ -11,7 +11,8 @@ pub(super) struct Change {
 }
 
 /// The releases that have such changes, oldest first.
-pub(super) const RELEASES: [(&str, &[Change]); 2] = [("0.4.0", &OF_0_4), ("0.5.0", &OF_0_5)];
+pub(super) const RELEASES: [(&str, &[Change]); 3] =
+    [("0.4.0", &OF_0_4), ("0.5.0", &OF_0_5), ("0.6.0", &OF_0_6)];
 
 const OF_0_4: [Change; 7] = [
     Change {
@@ -115,6 +116,38 @@ const OF_0_5: [Change; 6] = [
     Change {
         name: "exit-codes",
         advice: "Five commands have other exit codes in some situations. Check your scripts.",
+        affects: |_| ["scripts".to_owned()].into(),
+    },
+];
+
+const OF_0_6: [Change; 4] = [
+    Change {
+        name: "host-paths",
+        advice: "These services mount paths of their node. They will run only where a read-only path \
+            has files, and their next deployment is refused if a path is in the project's directory.",
+        affects: |facts| {
+            let found = facts.containers.iter().filter(|one| one.get("docker.Binds").is_some());
+            found.map(|container| container.name.clone()).collect()
+        },
+    },
+    Change {
+        name: "history",
+        advice: "The replicas of these services' volumes will copy the earlier snapshots that they \
+            lack. Check that their pools have room.",
+        affects: |facts| {
+            let found = facts.services.iter().filter(|service| service.has_volume);
+            found.map(|service| service.name.clone()).collect()
+        },
+    },
+    Change {
+        name: "backups",
+        advice: "A restore needs --at if a removed volume had the same name. \
+            On an append-only location, use '--keep all'.",
+        affects: |facts| facts.backed_up_projects.clone(),
+    },
+    Change {
+        name: "refusals",
+        advice: "Commands that would lose data or choose the wrong data are refused. Check your scripts.",
         affects: |_| ["scripts".to_owned()].into(),
     },
 ];
