@@ -82,6 +82,12 @@ impl Moment {
         })
     }
 
+    /// Whether it gives this time to the minute or better.
+    pub fn is_time_of(self, at: WallTime) -> bool {
+        (self.start..=self.end).contains(&at)
+            && self.end.saturating_since(self.start).as_secs() < 60
+    }
+
     /// Refuses a moment that has not begun. Most often it is a local time without its offset.
     ///
     /// # Errors
@@ -132,6 +138,7 @@ mod tests {
             assert_eq!(start.as_millis(), TEN_FIFTEEN, "{text}");
             assert_eq!(end.as_millis(), TEN_FIFTEEN + length - 1, "{text}");
         }
+        assert!(parse("2026-11-27T10:25").is_time_of(NOW) && !parse("2026-11-27").is_time_of(NOW));
         assert_eq!(parse("2026-11-27").end, parse("2026-11-27T23:59:59").end);
     }
 

@@ -117,6 +117,12 @@ pub enum StateAt {
 }
 
 impl Scale {
+    /// Each grid whose marks are kept, with its span, finest first.
+    fn tiers(&self) -> impl Iterator<Item = (Grid, Duration)> {
+        let spans = [self.all, self.hourly, self.daily];
+        Grid::ALL.into_iter().zip(spans).filter(|(_, span)| !span.is_zero())
+    }
+
     /// Whether there is a place for each of these.
     fn places(&self, line: &[SnapshotInfo], now: WallTime) -> Vec<bool> {
         let timeline = Timeline::new(line);
@@ -124,8 +130,7 @@ impl Scale {
         let is_dense =
             |index| index >= first_dense && timeline.outlasts(index, before(now, self.all));
         let mut places: Vec<bool> = (0..line.len()).map(is_dense).collect();
-        let spans = [self.all, self.hourly, self.daily];
-        for (grid, span) in Grid::ALL.into_iter().zip(spans).filter(|(_, span)| !span.is_zero()) {
+        for (grid, span) in self.tiers() {
             for index in timeline.at_marks(grid, before(now, span)) {
                 places[index] |= grid != Grid::Minutes || index < first_dense;
             }
@@ -143,8 +148,7 @@ impl Scale {
             return StateAt::Exact(index);
         }
         // Had an older snapshot been current at the mark, retention would have kept its successor too.
-        let grids = [(Grid::Hours, self.all.max(self.hourly)), (Grid::Days, self.daily)];
-        let promised = grids.into_iter().find(|(_, span)| moment >= before(now, *span));
+        let promised = self.tiers().find(|(_, span)| moment >= before(now, *span));
         if promised.is_some_and(|(grid, _)| grid.is_recent(&line[index], grid.floor(moment))) {
             StateAt::Approximate(index)
         } else {
@@ -256,6 +260,7 @@ mod tests {
         line.retain(|snapshot| snapshot.head.seq.0 % 2 == 0);
         let state = |minute, now| Scale::default().state_at(&line, at(minute), at(now));
         assert_eq!(state(630, 1000), StateAt::Approximate(1));
+        assert_eq!(state(630, 640), StateAt::Gone(Some(1)), "every state was promised");
         assert_eq!(state(720, 1000), StateAt::Gone(Some(1)), "the state at 12:00 was promised");
         assert_eq!(state(720, 5 * 1440), StateAt::Approximate(1), "only that at 00:00 is");
         assert_eq!(state(630, 40 * 1440), StateAt::Gone(Some(1)), "nothing is promised");

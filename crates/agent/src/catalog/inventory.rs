@@ -155,9 +155,12 @@ pub async fn gather(cx: &Arc<Context>, volume: VolumeId) -> (Catalog, Vec<(Store
     let master = lookup::master(cx, volume).ok();
     let unheard = master.filter(|it| !answered.contains(it) && cx.is_live(*it));
     let unheard = unheard.map(|it| cx.name_of(it));
+    let is_failing =
+        |master| holders.iter().any(|(node, it)| *node == master && it.snapshot_error.is_some());
+    let may_lag = master.is_none_or(|master| !answered.contains(&master) || is_failing(master));
     let (line, names) = (line.into_values().collect(), snapshot_names::of(&view, volume));
     let scale = view.volume(&volume).map(|listed| scale_of(&listed.spec)).unwrap_or_default();
-    (Catalog { line, branches, silent, unheard, names, scale }, holders)
+    (Catalog { line, branches, silent, unheard, may_lag, names, scale }, holders)
 }
 
 /// Those of these nodes that did not answer.

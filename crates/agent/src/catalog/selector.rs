@@ -27,6 +27,8 @@ pub struct Catalog {
     pub silent: Vec<StoreId>,
     /// The volume's master, if it lives and did not say what it has: it alone knows the newest.
     pub unheard: Option<Name>,
+    /// Whether the volume may have changed since its newest snapshot: its master is down, or fails to take one.
+    pub may_lag: bool,
     /// The names that users and updates gave to snapshots.
     pub names: Vec<(String, Guid)>,
     /// The volume's retention settings.
@@ -129,14 +131,25 @@ fn by_time(
     let describe = |info: &SnapshotInfo| format!("{} from {}", info.head, zone.show(info.taken_at));
     let chosen =
         |index: usize, warning| Ok((catalog.line[index].clone(), Timing { zone, warning }));
+    let unknown = if catalog.silent.is_empty() { "" } else { " on the nodes that answered" };
     let refuse = |nearest: &str| {
-        Err(ApiError::not_found(format!("volume {volume} has no snapshot of {asked}: {nearest}")))
+        Err(ApiError::not_found(format!(
+            "volume {volume} has no snapshot of {asked}{unknown}: {nearest}"
+        )))
     };
     let index = match catalog.scale.state_at(&line, moment.end, now) {
-        StateAt::Exact(index) => return chosen(index, None),
+        StateAt::Exact(index) => {
+            let warning = unreplicated(catalog, index).map(|reason| {
+                format!(
+                    "snapshot {} may lack writes from before {asked}: {reason}",
+                    describe(&line[index])
+                )
+            });
+            return chosen(index, warning);
+        }
         StateAt::Approximate(index) => index,
         // A snapshot that is kept for its name can still be called by the time that a listing shows.
-        StateAt::Gone(Some(index)) if line[index].taken_at >= moment.start => index,
+        StateAt::Gone(Some(index)) if moment.is_time_of(line[index].taken_at) => index,
         StateAt::Gone(Some(index)) => {
             let around: Vec<_> = line[index..].iter().take(2).map(describe).collect();
             return refuse(&format!("the nearest are {}", around.join(" and ")));
@@ -147,10 +160,22 @@ fn by_time(
         }
     };
     let warning = format!(
-        "{volume} may have changed between snapshot {} and {asked}; no snapshot in between is kept",
+        "{volume} may have changed between snapshot {} and {asked}; no snapshot in between is kept{unknown}",
         describe(&line[index])
     );
     chosen(index, Some(warning))
+}
+
+/// Why the volume may have had states between this snapshot and the next that never reached its history.
+fn unreplicated(catalog: &Catalog, index: usize) -> Option<String> {
+    let head = catalog.line[index].info.head;
+    let Some(next) = catalog.line.get(index + 1) else {
+        return catalog.may_lag.then(|| "the master is down, or cannot take snapshots".to_owned());
+    };
+    let is_tail = |tip: Head| tip.epoch == head.epoch && tip > head;
+    let tail = catalog.branches.iter().find(|(_, branch)| is_tail(branch.tip.head));
+    let (_, branch) = tail.filter(|_| next.info.head.epoch != head.epoch)?;
+    Some(format!("a failover has left later writes in branch {}", branch.name))
 }
 
 fn is_newest(text: &str) -> bool {
@@ -384,6 +409,17 @@ mod tests {
              2026-11-27 10:15:00 UTC and 3/2 from 2026-11-27 10:15:40 UTC"
         );
         assert!(ask("2026-11-27T10:15:00", 40).is_ok(), "its own time names a snapshot");
+    }
+
+    #[test]
+    fn a_time_whose_writes_may_not_have_been_replicated_is_not_answered_in_silence() {
+        let mut catalog = Catalog { may_lag: true, ..catalog() };
+        catalog.line[4].info.head = Head::new(Epoch::new(0, 4), 4);
+        let now = WallTime::from_millis(TEN_FIFTEEN + 100_000);
+        let warning = |text| choose(text, &volume(), &catalog, now).expect("is kept").1.warning;
+        assert_eq!(warning("50s ago"), None);
+        assert!(warning("30s ago").expect("warns").ends_with("in branch tail-eu-1-2"));
+        assert!(warning("10s ago").expect("warns").contains("the master is down"));
     }
 
     proptest! {
