@@ -20,8 +20,8 @@ pub(crate) mod replay;
 #[cfg(test)]
 mod tests;
 
-/// By the Filesystem Hierarchy Standard, programs must cope with the loss of these.
-const DISPOSABLE: [&str; 4] = ["/run", "/var/run", "/var/lock", "/var/cache"];
+/// What these hold means something only to the running process, such as its pid and its locks.
+const RUNTIME_DIRECTORIES: [&str; 3] = ["/run", "/var/run", "/var/lock"];
 const PYTHON_CACHE: &str = "__pycache__";
 /// What overlayfs notes about the inodes of one machine.
 const LOCAL_ATTRIBUTES: [&[u8]; 5] = [b"origin", b"impure", b"nlink", b"upper", b"uuid"];
@@ -84,7 +84,7 @@ impl Size {
 pub struct Survey {
     /// Counting ends once this exceeds the limit.
     pub size: Size,
-    /// Whether it has a file or a deletion, apart from caches and run-time files.
+    /// Whether it has a file or a deletion, apart from run-time files and Python's cache.
     pub has_data: bool,
 }
 
@@ -130,28 +130,52 @@ impl Layer {
 
     fn is_data(&self, path: &Path) -> bool {
         !self.mount_points.contains(path)
-            && !DISPOSABLE.iter().any(|directory| path.starts_with(directory))
+            && !RUNTIME_DIRECTORIES.iter().any(|directory| path.starts_with(directory))
             && !path.iter().any(|name| name == PYTHON_CACHE)
     }
 
-    /// Moves into this layer each entry of `other` at whose path this one has nothing. Both must be idle. Blocks.
-    pub fn absorb(&self, other: &Self) -> io::Result<()> {
+    /// Deletes the run-time files from an idle copy of a running container's layer. Blocks.
+    pub fn remove_runtime_files(&self) -> io::Result<()> {
+        let is_directory =
+            |path: &Path| self.path().join(path).symlink_metadata().is_ok_and(|it| it.is_dir());
+        for directory in RUNTIME_DIRECTORIES {
+            let directory = Path::new(directory.trim_start_matches('/'));
+            if directory.ancestors().all(is_directory) {
+                fs::remove_dir_all(self.path().join(directory))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves into this layer each entry of `other` at whose path this one has nothing. A directory in which both have
+    /// the same file gets no files, because a journal must not come to lie beside another database. Returns those
+    /// directories. Both layers must be idle. Blocks.
+    pub fn absorb(&self, other: &Self) -> io::Result<BTreeSet<PathBuf>> {
+        let mut conflicts = BTreeSet::new();
         let mut shared = vec![PathBuf::new()];
         while let Some(directory) = shared.pop() {
+            let seen_as = Path::new("/").join(&directory);
+            let mut missing = Vec::new();
             for entry in fs::read_dir(other.path().join(&directory))? {
                 let entry = entry?;
                 let path = directory.join(entry.file_name());
-                let own = self.path().join(&path);
-                match unless_gone(own.symlink_metadata())? {
-                    None => fs::rename(entry.path(), own)?,
-                    Some(found) if found.is_dir() && entry.file_type()?.is_dir() => {
-                        shared.push(path);
+                let is_directory = entry.file_type()?.is_dir();
+                match unless_gone(self.path().join(&path).symlink_metadata())? {
+                    None => missing.push((path, is_directory)),
+                    Some(own) if own.is_dir() && is_directory => shared.push(path),
+                    Some(_) if other.is_data(&seen_as.join(entry.file_name())) => {
+                        conflicts.insert(seen_as.clone());
                     }
                     Some(_) => {}
                 }
             }
+            for (path, is_directory) in missing {
+                if is_directory || !conflicts.contains(&seen_as) {
+                    fs::rename(other.path().join(&path), self.path().join(&path))?;
+                }
+            }
         }
-        Ok(())
+        Ok(conflicts)
     }
 }
 

@@ -109,6 +109,8 @@ pub struct State {
     pub(crate) handed_over: BTreeMap<ServiceId, BootTime>,
     /// Why it did not, if the last attempt failed.
     pub handover_failures: BTreeMap<ServiceId, String>,
+    /// When it was last checked whether a singleton's files can move, and whether they can.
+    pub(crate) departures: BTreeMap<ServiceId, (BootTime, bool)>,
     layer_locks: BTreeMap<ServiceId, Arc<tokio::sync::Mutex<()>>>,
 }
 
@@ -176,6 +178,7 @@ impl StatelessState {
         state.idle_layers.extend(found.iter().map(|service| (*service, began)));
         state.handed_over.retain(|service, _| state.shares.contains_key(service));
         state.handover_failures.retain(|service, _| state.shares.contains_key(service));
+        state.departures.retain(|service, _| state.shares.contains_key(service));
         state.layer_locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         if !state.idle_layers.keys().eq(&before) {
             self.wake();

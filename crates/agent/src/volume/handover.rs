@@ -2,6 +2,7 @@
 //! here. If no node can take it, this node keeps it.
 
 use std::cmp::Reverse;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flocker_api::{ApiError, ErrorCode};
@@ -67,28 +68,30 @@ pub async fn transfer_to_any(
             failed = error;
             continue;
         }
-        Box::pin(carry_layers(cx, volume, successor)).await;
+        if let Err(error) = Box::pin(carry_layers(cx, volume, successor)).await {
+            // An agent that shuts down may be back before a failover. Any other node that gives a volume up has failed.
+            if cx.shutting_down.load(Ordering::Relaxed) {
+                failed = error;
+                continue;
+            }
+            let text =
+                format!("{} leaves {} as in a failover: {}", volume.name, cx.name, error.message);
+            cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
+        }
         return transfer(cx, volume, epoch, successor).await.map(|()| successor);
     }
     Err(failed)
 }
 
-/// Sends the files that the volume's stopped services have outside it. This node cannot run them, so the volume goes
-/// even if that fails, as in a failover.
-async fn carry_layers(cx: &Context, volume: &VolumeSpec, to: StoreId) {
+/// Sends the files that the volume's stopped services have outside it.
+async fn carry_layers(cx: &Context, volume: &VolumeSpec, to: StoreId) -> Result<(), ApiError> {
     let mut carrier = Carrier::unlimited(volume.id, to);
     let carried = async {
         carrier.pre_copy(cx).await?;
         carrier.finish(cx).await
     };
-    let why = match tokio::time::timeout(LAYERS_TIMEOUT, carried).await {
-        Ok(Ok(())) => return,
-        Ok(Err(error)) => error.message,
-        Err(_late) => "the copy timed out".to_owned(),
-    };
-    let text =
-        format!("{} leaves {} without its containers' own files: {why}", volume.name, cx.name);
-    cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
+    let late = |_late| Err(ApiError::internal("the files outside volumes were not copied in time"));
+    tokio::time::timeout(LAYERS_TIMEOUT, carried).await.unwrap_or_else(late)
 }
 
 /// Hands over the lease that this node has under this epoch, and waits until the heir leads. If nobody does, this node

@@ -41,7 +41,7 @@ fn files(root: &Path) -> Vec<String> {
 }
 
 #[test]
-fn caches_and_mount_points_are_no_data_but_empty_files_and_deletions_are() {
+fn run_time_files_and_mount_points_are_no_data_but_empty_files_and_deletions_are() {
     let (root, mut layer) =
         tree(&[("run/app.pid", "1"), ("app/__pycache__/a.pyc", "1"), ("etc/mounted", "")]);
     assert!(layer.survey(NO_LIMIT).unwrap().has_data);
@@ -57,12 +57,23 @@ fn caches_and_mount_points_are_no_data_but_empty_files_and_deletions_are() {
 #[test]
 fn a_layer_absorbs_only_what_it_lacks_and_follows_no_link() {
     let (outside, _) = tree(&[]);
-    let (root, layer) = tree(&[("up/a", "old"), ("up/both", "old")]);
+    let (root, layer) = tree(&[("up/a", "old"), ("db/app", "old")]);
     symlink(outside.path(), root.path().join("link")).unwrap();
-    let (_other, other) = tree(&[("up/b", "new"), ("up/both", "new"), ("link/c", "new")]);
-    layer.absorb(&other).unwrap();
-    assert_eq!(files(root.path()), ["up/a=old", "up/b=new", "up/both=old"]);
+    let (_other, other) =
+        tree(&[("up/b", "new"), ("db/app", "new"), ("db/app-wal", "new"), ("link/c", "new")]);
+    assert_eq!(layer.absorb(&other).unwrap(), ["/".into(), "/db".into()].into());
+    assert_eq!(files(root.path()), ["db/app=old", "up/a=old", "up/b=new"]);
     assert!(files(outside.path()).is_empty());
+}
+
+#[test]
+fn run_time_files_are_removed_only_inside_the_layer() {
+    let (outside, _) = tree(&[("run/pid", "1")]);
+    let (root, layer) = tree(&[("run/pid", "1"), ("app/run/a", "1")]);
+    symlink(outside.path(), root.path().join("var")).unwrap();
+    layer.remove_runtime_files().unwrap();
+    assert_eq!(files(root.path()), ["app/run/a=1"]);
+    assert_eq!(files(outside.path()), ["run/pid=1"]);
 }
 
 #[test]

@@ -116,6 +116,18 @@ async fn current(cx: &Context, service: &ServiceSpec) -> Result<Option<Layer>, L
     Ok(layers.into_iter().max_by_key(|layer| layer.instance.is_some()))
 }
 
+/// Whether a volume's services have enough outside it for the copy to take time.
+pub async fn has_large_layer(cx: &Context, volume: VolumeId) -> bool {
+    for service in cx.services_of(volume) {
+        if let Ok(Some(layer)) = current(cx, &service).await
+            && transfer::survey(&layer).await.is_ok_and(|it| it.size.exceeds(transfer::SMALL))
+        {
+            return true;
+        }
+    }
+    false
+}
+
 /// Refuses the move of a volume whose services have too much outside it.
 pub async fn check(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
     for service in cx.services_of(volume) {

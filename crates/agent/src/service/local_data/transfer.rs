@@ -39,7 +39,7 @@ pub const LIMIT: Size = Size { bytes: 1 << 30, entries: 100_000 };
 /// The most that one pass may write. A layer may grow after it was measured.
 const MAX_PASS_BYTES: u64 = 4 * LIMIT.bytes;
 /// Up to this, the last pass is no faster for an earlier one.
-const SMALL: Size = Size { bytes: 64 << 10, entries: 200 };
+pub(super) const SMALL: Size = Size { bytes: 64 << 10, entries: 200 };
 /// Time for one pass, or for the receiver to get the image.
 pub(crate) const PASS_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for Docker to say where an exited container's layer is.
@@ -100,6 +100,8 @@ impl LayerError {
 pub(crate) enum Purpose {
     /// It starts a container on it.
     Start,
+    /// The same while the sender's container still runs, and has no data yet.
+    StartBeside,
     /// It has started a stateless instance without the layer, and restarts that with it.
     Restart,
 }
@@ -209,7 +211,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Sends the rest. Nothing may write to the layer any more.
+    /// Sends the rest. The copy is exact if nothing writes to the layer any more.
     pub(crate) async fn finish(mut self, cx: &Context) -> Result<(), LayerError> {
         tokio::time::timeout(PASS_TIMEOUT, self.pass(cx, true)).await?
     }
@@ -284,6 +286,11 @@ async fn receive(cx: &Arc<Context>, stream: &mut DataStream) -> Result<(), Layer
     }
     let restart = match header.purpose {
         Purpose::Start => None,
+        Purpose::StartBeside => {
+            let layer = layer.clone();
+            spawn_blocking(move || layer.remove_runtime_files()).await??;
+            None
+        }
         Purpose::Restart => {
             Some(cx.services.stateless.layer_lock(header.service).lock_owned().await)
         }

@@ -320,7 +320,10 @@ impl Controller {
         if !counts.is_empty() && !counts.contains_key(&cx.me) && is_singleton(&cx.map_view(), spec)
         {
             // Its successor on another node waits for this.
-            return here.iter().for_each(|(id, _)| self.stop(spec.id, *id));
+            if self.may_leave(spec) {
+                here.iter().for_each(|(id, _)| self.stop(spec.id, *id));
+            }
+            return;
         }
         let mut own: Vec<reconcile::Own> = here
             .iter()

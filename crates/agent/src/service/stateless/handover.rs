@@ -5,7 +5,7 @@
 //! | The other node has | It does this |
 //! |---|---|
 //! | an instance with data | copies the layer, stops the instance, and sends the rest |
-//! | an instance without | lets it serve until the successor is ready, and sends what data it has by then |
+//! | an instance without | copies the layer, lets it serve until the successor is ready, and sends what data it has by then |
 //! | an idle layer | sends it |
 //!
 //! A node discards a layer only after another has adopted it. Nodes that are down are not asked: that is a failover.
@@ -25,6 +25,8 @@ mod offer;
 
 use super::{count, executor, nodes_of};
 use crate::context::Context;
+use crate::context::capabilities::{Capability, lacks};
+use crate::context::nodes::has_docker;
 use crate::context::rpc_client::query_peer;
 use crate::rpc::{AddedRequest, LayerAnswer, LayerRequest};
 use crate::service::local_data::transfer::{self, LayerError, Outgoing, PASS_TIMEOUT, Purpose};
@@ -157,6 +159,14 @@ async fn hand_over(
     if let Some(id) = instance {
         if !survey.has_data || !request.needs_layer {
             let is_noted = change(cx, id, |own| own.successor = Some(request.to));
+            if is_noted && request.needs_layer && survey.size.entries > 0 {
+                // Its directories have owners and modes. They do not hold up a move that has no file to lose.
+                let sent = (layer, survey.size);
+                let copy = Outgoing::open(cx, request.to, service, sent, Purpose::StartBeside);
+                if let Err(error) = async { copy.await?.finish(cx).await }.await {
+                    tracing::info!(service = %service.name, %error, "cannot copy an instance's directories");
+                }
+            }
             return Ok(if is_noted { LayerAnswer::Follows } else { LayerAnswer::Later });
         }
         if must_wait_for_turn(cx, service) {
@@ -324,7 +334,14 @@ pub(crate) async fn restart_with(cx: &Arc<Context>, service: ServiceId, arrived:
         if stop(cx, service.id, id).await? {
             let arrived = arrived.clone();
             let absorbed = own.clone();
-            spawn_blocking(move || arrived.absorb(&absorbed)).await??;
+            for directory in spawn_blocking(move || arrived.absorb(&absorbed)).await?? {
+                let text = format!(
+                    "two instances of {} wrote to the same file in {} during a move: only the older one's files there were kept",
+                    service.name,
+                    directory.display()
+                );
+                cx.events.add(cx.clock.wall(), "placement.moved", service.name.as_str(), text);
+            }
             transfer::discard(cx, service.id, &own).await;
         }
         std::io::Result::Ok(())
@@ -384,11 +401,17 @@ pub fn stranded(cx: &Context) -> Vec<ServiceId> {
     idle.into_iter().filter(|service| definition(cx, *service).is_some()).collect()
 }
 
-/// Refuses to move a service that has too much outside volumes on this node.
+/// Refuses to move a service that has too much outside volumes on this node, or any data while its successor may
+/// start on a node that would not ask for that.
 pub(crate) async fn check(cx: &Context, service: &ServiceSpec) -> Result<(), ApiError> {
+    let is_old = |node: &StoreId| lacks(cx, *node, Capability::Keeping) && has_docker(cx, *node);
+    let old = cx.live_peers().into_iter().find(is_old);
     let admitted = async {
         for layer in transfer::list(cx, service).await? {
-            transfer::admit(cx, service.id, &layer).await?;
+            let survey = transfer::admit(cx, service.id, &layer).await?;
+            if let Some(old) = old.filter(|_| survey.is_some_and(|survey| survey.has_data)) {
+                return Err(LayerError::OldRelease(cx.name_of(old)));
+            }
         }
         Ok::<_, LayerError>(())
     };

@@ -13,6 +13,7 @@ use flocker_agent::catalog::unmount_snapshots;
 use flocker_agent::context::Context;
 use flocker_agent::context::replicas::replica_nodes;
 use flocker_agent::context::takeover::peer_can_receive;
+use flocker_agent::service::local_data::carrier;
 use flocker_agent::service::stateless::executor;
 use flocker_agent::state::gate::{Intent, Permit, Unconditional};
 use flocker_agent::state::locks::{VolumeLock, VolumeLocks};
@@ -172,7 +173,12 @@ async fn evacuate_one(
             break;
         }
         let (progress, _nobody_reads) = mpsc::channel(1);
-        let within = HANDOVER_TIMEOUT + longest_stop(cx, instance.volume, LONGEST_GRACE);
+        let stopping = longest_stop(cx, instance.volume, LONGEST_GRACE);
+        let mut within = HANDOVER_TIMEOUT + stopping;
+        if Box::pin(carrier::has_large_layer(cx, instance.volume)).await {
+            // If this is not enough, the services must still stop and their last writes be replicated.
+            within = within.max((DEADLINE - HANDOVER_TIMEOUT).saturating_sub(stopping));
+        }
         let handed = migration::run_at_shutdown(cx, &lock, plan, progress);
         let late =
             |_late| Err(ApiError::internal(format!("timed out after {} s", within.as_secs())));

@@ -3,16 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::lookup::{self, find_service, remote_master};
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::placement::record_move;
 use flocker_agent::context::progress::follow;
 use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
 use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::service::local_data::transfer::LayerError;
 use flocker_agent::state::gate::Intent;
 use flocker_api::{ApiError, MoveReport, MoveRequest, Progress};
+use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::LastMove;
 use flocker_placement::pressure::MAX_REST_MINUTES;
+use flocker_records::local_data;
 use tokio::sync::mpsc;
 
 use crate::context::MoveContext;
@@ -21,6 +25,22 @@ use crate::migration::start::{mounted, start_move};
 
 /// Time for a master to take in an edit.
 const EDIT_DEADLINE: Duration = Duration::from_secs(5);
+
+/// A master of an older release would leave its containers' own files behind.
+fn require_able_master(
+    cx: &MoveContext,
+    volume: VolumeId,
+    master: StoreId,
+) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let found = local_data::listed(&view)
+        .find(|(service, node, _)| *node == master && service.volume_id() == Some(volume));
+    let Some((service, ..)) = found.filter(|_| lacks(cx, master, Capability::Keeping)) else {
+        return Ok(());
+    };
+    let error = LayerError::OldRelease(cx.name_of(master)).of_service(&service.name);
+    Err(error.hint("copy them out, and move it with --force"))
+}
 
 /// Without a reason it is a move by hand, which rebalancing under pressure leaves alone for a day.
 pub async fn move_service(
@@ -34,6 +54,9 @@ pub async fn move_service(
     let volume = mounted(&spec)?;
     let master = remote_master(cx, volume).unwrap_or(cx.me);
     pinned::require_live_master(cx, volume, &request.to)?;
+    if !is_forced {
+        require_able_master(cx, volume, master)?;
+    }
     let operation = if master == cx.me {
         start_move(cx, &request, if is_forced { Intent::ForcedMove } else { Intent::Move })?
     } else {

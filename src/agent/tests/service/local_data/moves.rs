@@ -222,18 +222,53 @@ async fn an_agent_that_shuts_down_hands_over_the_files_of_its_instances() {
     assert_eq!(files_on(&cluster, "web", |it| it.cx.me != source.cx.me).await, ["photo"]);
 }
 
+async fn exceed_limit(cluster: &TestCluster, service: &str) {
+    let (_, root) = roots(cluster, service).await.pop().expect("it runs");
+    // Each name of a file counts.
+    fs::write(root.join("part"), vec![1; 1 << 20]).expect("writes");
+    for number in 0..LIMIT.bytes >> 20 {
+        fs::hard_link(root.join("part"), root.join(number.to_string())).expect("links");
+    }
+}
+
+#[tokio::test]
+async fn a_singleton_takes_its_files_along_or_keeps_running() {
+    let cluster = cluster("services: {worker: {image: worker}}").await;
+    let home = write(&cluster, "worker", "state").await;
+    mark(home, Availability::Drained).await.expect("drains");
+    assert_eq!(files_on(&cluster, "worker", |it| it.cx.me != home.cx.me).await, ["state"]);
+
+    exceed_limit(&cluster, "worker").await;
+    let (node, before) = cluster.running("worker").await;
+    let nodes = vec![node.cx.name.to_string()];
+    let availability = Availability::Drained;
+    let request =
+        MarkRequest { nodes, availability, dry_run: false, partial: true, within_ms: 60_000 };
+    node.api.placement(PlacementRequest::Mark(request), mpsc::channel(1).0).await.expect("drains");
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(node.cx.engine.instances().await, [before]);
+}
+
+#[tokio::test]
+async fn an_instance_with_only_directories_keeps_them() {
+    let cluster = cluster(WEB).await;
+    let (source, root) = roots(&cluster, "web").await.pop().expect("it runs");
+    for directory in ["uploads", "run"] {
+        fs::create_dir(root.join(directory)).expect("creates");
+    }
+    mark(source, Availability::Drained).await.expect("drains");
+    let (node, root) = roots(&cluster, "web").await.pop().expect("it runs");
+    assert_ne!(node.cx.me, source.cx.me);
+    assert!(root.join("uploads").is_dir() && !root.join("run").exists());
+}
+
 #[tokio::test]
 async fn beyond_the_limit_a_move_and_a_drain_are_refused_before_anything_stops() {
     let cluster = cluster(SHOP).await;
     let (source, _) = cluster.running("db").await;
     let before = source.cx.engine.instances().await;
     for service in ["web", "db"] {
-        let (_, root) = roots(&cluster, service).await.pop().expect("it runs");
-        // Each name of a file counts.
-        fs::write(root.join("part"), vec![1; 1 << 20]).expect("writes");
-        for number in 0..LIMIT.bytes >> 20 {
-            fs::hard_link(root.join("part"), root.join(number.to_string())).expect("links");
-        }
+        exceed_limit(&cluster, service).await;
         let error = mark(source, Availability::Drained).await.expect_err("refused");
         assert_eq!(error.code, ErrorCode::CannotPlace);
         assert!(error.message.contains(&format!("{service} has outside its volumes")), "{error}");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{Incarnation, ServiceId, StoreId};
@@ -17,6 +18,9 @@ use crate::context::placement::availability;
 use crate::service::stateless::executor;
 use crate::service::stateless::handover::{self, Donor};
 use crate::state::stateless::{LocalInstance, OwnShare};
+
+/// For so long the outcome of a check of a singleton's files stands.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Controller {
     /// The live nodes that report more of a service than their share, or a layer without a container.
@@ -65,6 +69,32 @@ impl Controller {
             *node != cx.me && others.get(node).is_none_or(|runs| runs.ready < *wanted)
         };
         Some(OwnShare { own, is_awaited: counts.iter().any(lacks_some) })
+    }
+
+    /// Whether a singleton's files can follow it. It stops before its successor asks for them, so this is checked first.
+    pub(super) fn may_leave(&mut self, spec: &ServiceSpec) -> bool {
+        let cx = Arc::clone(&self.cx);
+        if !handover::applies(spec) || cx.engine.layers().is_none() {
+            return true;
+        }
+        let last = locked(&cx.services.stateless.state).departures.get(&spec.id).copied();
+        if let Some((at, may_leave)) = last
+            && cx.now().saturating_since(at) < CHECK_INTERVAL
+        {
+            return may_leave;
+        }
+        if let Ok(lock) = cx.services.stateless.layer_lock(spec.id).try_lock_owned() {
+            let spec = spec.clone();
+            self.steps.spawn_boxed(async move {
+                let why = handover::check(&cx, &spec).await.err().map(|error| error.message);
+                let checked = (cx.now(), why.is_none());
+                locked(&cx.services.stateless.state).departures.insert(spec.id, checked);
+                cx.services.stateless.note_handover_failure(spec.id, why);
+                drop(lock);
+                (spec.id, spec.id, Ok(()))
+            });
+        }
+        false
     }
 
     /// Fetches the layers of a service that does not run from drained nodes, if it would start on this one. Returns
