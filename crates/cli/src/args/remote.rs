@@ -99,6 +99,9 @@ pub(crate) struct Upgrade {
     /// Stop services that cannot move, as on a single node, while their agent restarts.
     #[arg(long)]
     pub(crate) allow_downtime: bool,
+    /// Drain nodes of a release before 0.6.0 although their containers lose their files outside volumes.
+    #[arg(long)]
+    pub(crate) discard_files: bool,
     /// Continue although 'flocker status' lists problems. Every node must still be live.
     #[arg(long)]
     pub(crate) ignore_problems: bool,

@@ -15,6 +15,7 @@ use serde::Serialize;
 mod actions;
 mod health;
 mod machine;
+mod own_files;
 mod plan;
 mod record;
 
@@ -186,6 +187,9 @@ impl Rollout<'_> {
     }
 
     async fn preview(&self, next: &Pending<'_>) -> Result<PlacementReport, ApiError> {
+        if !self.args.discard_files {
+            own_files::check(next).await?;
+        }
         let report = self.mark(next, Availability::Drained, true).await?;
         if report.obstacles.is_empty() || self.args.allow_downtime {
             return Ok(report);

@@ -3,7 +3,7 @@
 use flocker_api::{ApiError, ErrorCode, LocalData};
 use flocker_base::Name;
 
-use super::actions::is_older;
+use super::machine::is_older;
 use super::plan::Pending;
 
 /// The first release whose moves carry such files.
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn only_the_files_on_the_node_itself_are_named() {
-        let name = |text| Name::new(text).unwrap();
+        let name = |text: &str| Name::new(text).unwrap();
         let mut web = LocalData::new(name("web"), name("eu-1"), "/app".to_owned(), 1);
         web.other_paths.push("/srv".to_owned());
         let containers = [web, LocalData::new(name("db"), name("eu-2"), "/tmp".to_owned(), 1)];
