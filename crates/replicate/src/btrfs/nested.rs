@@ -23,8 +23,8 @@ pub(super) use parts::Parts;
 
 /// How the name of such a folder begins.
 const LEFT: &str = "left-";
-/// A running service is frozen for one commit of the file system for each.
-const MAX_WHILE_RUNNING: usize = 64;
+/// A running service is frozen for one commit of the file system for each, and so for no more than these.
+const MAX_WHILE_FROZEN: usize = 64;
 const MAX_NESTED: usize = 10_000;
 
 /// A subvolume at any depth within another.
@@ -64,7 +64,7 @@ fn find(top: &Path) -> Result<Vec<Nested>> {
     let mut searched = 0;
     while let Some(nested) = all.get(searched) {
         if all.len() > MAX_NESTED {
-            return Err(too_many(top, MAX_NESTED));
+            return Err(failed(io::Error::other(format!("it has more than {MAX_NESTED}"))));
         }
         let inner = children(&nested.open(top)?.into(), &nested.path).map_err(failed)?;
         all.extend(inner);
@@ -84,18 +84,15 @@ fn children(subvolume: &File, at: &[u8]) -> io::Result<Vec<Nested>> {
     Ok(found)
 }
 
-fn too_many(top: &Path, limit: usize) -> BackendError {
-    let why = format!("it has more than {limit} nested subvolumes");
-    BackendError::io("take a snapshot of", top, io::Error::other(why))
-}
-
-/// Does what can be done for [`Parts::take`] before the writers are frozen.
-pub(super) fn prepare(live: &Path, is_idle: bool) -> Result<()> {
+/// Does what can be done for [`Parts::take`] before the writers are frozen. If there are too many subvolumes for a
+/// freeze, it takes the parts now, each of its own instant: a snapshot that fails would protect nothing.
+pub(super) fn prepare(live: &Path, snapshots: &Path) -> Result<Option<Parts>> {
     let all = find(live)?;
-    if all.len() > MAX_WHILE_RUNNING && !is_idle {
-        return Err(too_many(live, MAX_WHILE_RUNNING));
+    if all.len() > MAX_WHILE_FROZEN {
+        return Parts::take(live, snapshots).map(Some);
     }
-    all.iter().try_for_each(|nested| nested.changed_in(live).map(drop))
+    all.iter().try_for_each(|nested| nested.changed_in(live).map(drop))?;
+    Ok(None)
 }
 
 /// Which state of the nested subvolumes a snapshot has. A new process knows of none, and takes another snapshot.

@@ -1,14 +1,15 @@
 //! Tells a split log from an older copy of it, on which a database would start and serve damaged rows.
 //!
 //! A log's age is the newest modification time in it. Writing, creating, renaming and deleting all raise that, so a
-//! log whose age has fallen was put back from a copy, or is on a disk that has gone back in time. The last age is kept
+//! log whose age has fallen was put back from a copy, or is on a disk that has gone back in time. Copying files into
+//! the directory raises its own time, so the newest file is judged too. The last age is kept
 //! in memory, and in the pool for the next process. The one in the pool may lag, but is never ahead of the log's disk.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use flocker_base::durable;
 use flocker_base::sync::locked;
@@ -21,7 +22,7 @@ use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
 use crate::fs::mirror;
 use crate::fs::path::vanished;
-use crate::fs::scan::{self, FileTime};
+use crate::fs::scan::{self, FileTime, SeenKind};
 
 const FILE: &str = "log-age";
 const VERSION: u8 = 1;
@@ -31,7 +32,7 @@ const LISTINGS: usize = 3;
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// A directory's inode and creation time. A file system gives the inode of a deleted directory to the next one.
-type Identity = (u64, Option<Duration>);
+type Identity = (u64, Option<FileTime>);
 
 /// What a split's log has had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +40,10 @@ struct Mark {
     split: String,
     directory: Identity,
     modified: FileTime,
+    /// The same of its files alone. `None` if it has none.
+    file_modified: Option<FileTime>,
+    /// Its newest change time. No entry was created after that.
+    changed: FileTime,
 }
 
 /// A log as it is now.
@@ -48,8 +53,17 @@ struct Found {
     /// The entry that was modified last, and when.
     newest: Vec<u8>,
     modified: FileTime,
-    /// Whether it has files, and that time was given to it afterwards, as `cp -a` does.
-    is_preserved: bool,
+    changed: FileTime,
+    file: Option<NewestFile>,
+}
+
+/// The times of the file that was modified last.
+#[derive(Clone, Copy, Debug)]
+struct NewestFile {
+    modified: FileTime,
+    changed: FileTime,
+    /// `None` if the file system does not tell.
+    created: Option<FileTime>,
 }
 
 /// What this process has seen of a volume's log.
@@ -72,10 +86,19 @@ struct Observation {
 
 /// Whether a log continues the one that had this mark. Pure.
 fn continues(mark: &Mark, went_back: bool, found: &Found) -> bool {
-    let is_older = found.modified < mark.modified && !scan::is_given(found.modified, mark.modified);
+    let Some(file) = found.file else {
+        return mark.file_modified.is_none() && found.directory == mark.directory;
+    };
+    let is_before = |time: FileTime, known: FileTime| time < known && !scan::is_given(time, known);
+    // A service may delete its newest file, but one that it creates is no older than its creation.
+    let is_copied_in =
+        file.created.is_some_and(|created| created > mark.changed && file.modified < created);
+    let is_older = is_before(found.modified, mark.modified)
+        || (is_copied_in
+            && mark.file_modified.is_some_and(|known| is_before(file.modified, known)));
     let is_same = found.directory == mark.directory && !went_back;
-    // The times of a new directory say nothing of its content, unless they were copied with it.
-    !is_older && (is_same || found.is_preserved)
+    // The times of a new directory say nothing of its content, unless they were copied with it, as by `cp -a`.
+    !is_older && (is_same || file.modified < file.changed)
 }
 
 impl Volume {
@@ -106,8 +129,13 @@ impl Volume {
                 is_in_place = found.directory == mark.directory;
                 continue;
             }
-            let modified = found.modified.min(now);
-            let mark = Mark { split: split.id.clone(), directory: found.directory, modified };
+            let mark = Mark {
+                split: split.id.clone(),
+                directory: found.directory,
+                modified: found.modified.min(now),
+                file_modified: found.file.map(|file| file.modified),
+                changed: found.changed,
+            };
             *seen = Some(Observation { mark, newest: found.newest, at, went_back: false });
             return Ok(true);
         }
@@ -154,16 +182,34 @@ impl Volume {
 fn inspect(log: &Root) -> Result<Found> {
     let failed = |error| BackendError::io("inspect", log.display(b""), error);
     let top = log.folder(b"").and_then(|top| File::from(top).metadata()).map_err(failed)?;
-    let created = top.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let all = scan::walk(log)?;
     let newest = all.iter().max_by_key(|seen| seen.signature.mtime);
     let newest = newest.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
+    let files = all.iter().filter(|seen| seen.kind == SeenKind::File);
+    let file = files.max_by_key(|seen| seen.signature.mtime).map(|seen| {
+        let metadata = mirror::open(log, &seen.path).and_then(|file| file.metadata());
+        NewestFile {
+            modified: seen.signature.mtime,
+            changed: seen.signature.ctime,
+            created: metadata
+                .ok()
+                .filter(|now| now.ino() == seen.signature.ino)
+                .as_ref()
+                .and_then(created),
+        }
+    });
     Ok(Found {
-        directory: (top.ino(), created),
+        directory: (top.ino(), created(&top)),
         newest: newest.path.clone(),
         modified: newest.signature.mtime,
-        is_preserved: all.len() > 1 && newest.signature.mtime < newest.signature.ctime,
+        changed: all.iter().map(|seen| seen.signature.ctime).max().unwrap_or_default(),
+        file,
     })
+}
+
+fn created(file: &Metadata) -> Option<FileTime> {
+    let since = file.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    Some((i64::try_from(since.as_secs()).ok()?, since.subsec_nanos()))
 }
 
 /// In nanoseconds. The kernel takes the times of files from the coarse clock.
@@ -183,22 +229,50 @@ mod tests {
 
     #[test]
     fn only_the_same_log_or_a_faithful_copy_continues() {
-        let mark = Mark { split: String::new(), directory: (7, None), modified: (100, 5) };
-        for (case, inode, modified, is_preserved, went_back, expected) in [
-            ("idle", 7, (100, 5), false, false, true),
-            ("written", 7, (101, 1), false, false, true),
-            ("an older disk", 7, (99, 1), false, false, false),
-            ("older files in place", 7, (99, 1), true, false, false),
-            ("written after it went back", 7, (101, 1), false, true, false),
-            ("put right again", 7, (100, 5), true, true, true),
-            ("moved to another disk", 8, (100, 5), true, false, true),
-            ("moved with whole seconds", 8, (100, 0), true, false, true),
-            ("an older copy", 8, (99, 1), true, false, false),
-            ("a new directory, or a copy without times", 8, (101, 1), false, false, false),
+        let time = |seconds: i64| (seconds, 5);
+        let mark = Mark {
+            split: String::new(),
+            directory: (7, None),
+            modified: time(100),
+            file_modified: Some(time(100)),
+            changed: time(100),
+        };
+        // The directory's inode, the log's age, and when its newest file was modified, changed and created.
+        let found = |inode, modified, file: Option<[i64; 3]>| Found {
+            directory: (inode, None),
+            newest: Vec::new(),
+            modified: time(modified),
+            changed: time(modified),
+            file: file.map(|[modified, changed, created]| NewestFile {
+                modified: time(modified),
+                changed: time(changed),
+                created: Some(time(created)),
+            }),
+        };
+        for (case, inode, modified, file, went_back, expected) in [
+            ("idle", 7, 100, Some([100, 100, 1]), false, true),
+            ("written", 7, 101, Some([101, 101, 1]), false, true),
+            ("its newest file deleted, another renamed", 7, 101, Some([90, 101, 1]), false, true),
+            ("an older disk", 7, 99, Some([99, 99, 1]), false, false),
+            ("older files over its own", 7, 99, Some([99, 101, 1]), false, false),
+            ("older files in place of its own", 7, 101, Some([99, 101, 101]), false, false),
+            ("emptied", 7, 101, None, false, false),
+            ("written after it went back", 7, 101, Some([101, 101, 1]), true, false),
+            ("put right again", 7, 101, Some([100, 101, 101]), true, true),
+            ("moved to another disk", 8, 100, Some([100, 101, 101]), false, true),
+            ("an older copy", 8, 99, Some([99, 101, 101]), false, false),
+            ("a copy without times", 8, 101, Some([101, 101, 101]), false, false),
+            ("a new directory", 8, 101, None, false, false),
         ] {
-            let found =
-                Found { directory: (inode, None), newest: Vec::new(), modified, is_preserved };
-            assert_eq!(continues(&mark, went_back, &found), expected, "{case}");
+            assert_eq!(
+                continues(&mark, went_back, &found(inode, modified, file)),
+                expected,
+                "{case}"
+            );
         }
+        let whole = (100, 0);
+        let file =
+            Some(NewestFile { modified: whole, changed: time(101), created: Some(time(101)) });
+        assert!(continues(&mark, false, &Found { modified: whole, file, ..found(8, 100, None) }));
     }
 }

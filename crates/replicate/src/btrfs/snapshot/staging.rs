@@ -42,19 +42,19 @@ impl Volume {
         let snapshots = self.path("snapshots");
         let path = snapshots.join(STAGING);
         subvolume::destroy(&path)?;
+        let early = nested::prepare(&live, &snapshots)?;
         // Most is written out while the writers still run.
         if let Some(log) = &log {
             self.mirror_most(work, log)?;
         } else {
             subvolume::info_by_now(&live)?;
         }
-        nested::prepare(&live, quiesce.is_idle())?;
         let frozen = Frozen::new(quiesce);
         let is_stopped = frozen.holds() || quiesce.is_idle();
         if let Some(log) = &log {
             self.mirror_rest(work, log, quiesce.is_idle())?;
         }
-        let parts = Parts::take(&live, &snapshots)?;
+        let parts = early.map_or_else(|| Parts::take(&live, &snapshots), Ok)?;
         // A freeze can fail or be cut short, and a writer can start during it. So the log itself is checked.
         let verify = || {
             let unchanged =

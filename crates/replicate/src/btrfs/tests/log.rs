@@ -579,3 +579,19 @@ fn a_snapshot_has_both_the_log_and_a_nested_subvolume() {
     machine.node.take(2).unwrap();
     assert_same(&machine.live, &snapshot(&machine.node, 2));
 }
+
+#[test]
+fn a_log_whose_files_were_deleted_or_exchanged_for_older_ones_is_lost() {
+    for is_refilled in [false, true] {
+        let machine = Machine::already_split();
+        let log = machine.outside().remove(0);
+        let copy = copy_earlier(&machine);
+        // This waits for the clock's next tick.
+        machine.node.take(2).unwrap();
+        fs::remove_file(log.join("1")).unwrap();
+        if is_refilled {
+            crate::fs::copy::archive(&copy.join("1"), &log.join("1")).unwrap();
+        }
+        assert_lost(&machine);
+    }
+}

@@ -148,14 +148,11 @@ fn unreplicated_writes_to_them_become_a_branch() {
 }
 
 #[test]
-fn too_many_for_a_freeze_fail_the_snapshot_until_the_service_stops() {
+fn too_many_for_a_freeze_are_in_the_snapshot_too() {
     let disk = Disk::new(512);
     let (master, live) = Node::master(&disk, "master");
     (0..65).for_each(|number| create(&live, &number.to_string(), "paid"));
-    let refused =
-        master.backend.snapshot(V, Epoch::new(0, 1), WallTime::default(), [1; 16], &Running);
-    assert!(refused.unwrap_err().to_string().contains("more than 64 nested subvolumes"));
-    master.take(1).unwrap();
+    master.backend.snapshot(V, Epoch::new(0, 1), WallTime::default(), [1; 16], &Running).unwrap();
     assert_same(&live, &snapshot(&master, 1));
 }
 
