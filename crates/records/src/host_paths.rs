@@ -9,6 +9,7 @@ use flocker_placement::host_paths::read_only::Reports;
 use flocker_plan::model::{Decode as _, host_paths_of};
 
 use crate::annotations::HOST_FILES;
+use crate::nodes::is_removed;
 
 /// Sorted, and empty if no service of the volume is pinned.
 pub fn of_volume(view: &MapView, volume: VolumeId) -> Vec<String> {
@@ -18,13 +19,15 @@ pub fn of_volume(view: &MapView, volume: VolumeId) -> Vec<String> {
 /// What the nodes have reported of each host path that a service reads.
 pub fn reports(view: &MapView, service: &ServiceSpec) -> Reports {
     let paths = service.options().read_only_paths();
-    let mut known = Reports(paths.into_iter().map(|path| (path, BTreeMap::new())).collect());
-    if known.0.is_empty() {
+    let paths = paths.into_iter().map(|path| (path, BTreeMap::new())).collect();
+    let mut known = Reports { paths, is_global: service.options().global };
+    if known.paths.is_empty() {
         return known;
     }
     for (node, own) in HOST_FILES.under(view, &service.id) {
         for (path, report) in own.unwrap_or_default() {
-            known.0.entry(path).and_modify(|nodes| {
+            let report = if is_removed(view, node) { report.removed() } else { report };
+            known.paths.entry(path).and_modify(|nodes| {
                 nodes.insert(node, report);
             });
         }

@@ -157,7 +157,8 @@ pub(super) fn project(
     let volumes = read_volumes(defined, context, files.log);
     let (mut mounts, mut lifecycles) = (BTreeMap::new(), BTreeMap::new());
     let secrets = read_secrets(defined, &volumes, files.log);
-    let (mut services, mut memberships) = (BTreeMap::new(), BTreeMap::new());
+    let mut services = BTreeMap::<Name, Service>::new();
+    let mut memberships = BTreeMap::new();
     let (mut builds, mut disabled_services) = (Vec::new(), Vec::new());
     for (name, entry) in names(&defined.services, "services", files.log) {
         if defined.disabled.contains(&entry.key) {
@@ -171,8 +172,13 @@ pub(super) fn project(
         memberships.extend(read.membership.map(|membership| (name.clone(), membership)));
         services.insert(name, read.service);
     }
-    let respelt =
-        super::mounts::spelling::unify(&mut mounts, &context.directory, &defined.shared_paths);
+    let is_global = |name: &Name| services[name].draft.engine.options().global;
+    let respelt = super::mounts::spelling::unify(
+        &mut mounts,
+        &context.directory,
+        &defined.shared_paths,
+        is_global,
+    );
     let jobs = lifecycle::jobs(&lifecycles);
     let guesses = members::mark(&mut services, &mounts, &memberships, &jobs);
     let log = &mut *files.log;

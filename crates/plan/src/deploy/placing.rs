@@ -110,7 +110,8 @@ impl Placer {
     }
 
     fn lacking_files(&self, draft: &ServiceDraft) -> BTreeMap<StoreId, String> {
-        Reports::of(&self.host_paths, &draft.engine.options().read_only_paths()).lacking()
+        let options = draft.engine.options();
+        Reports::of(&self.host_paths, &options.read_only_paths(), options.global).lacking()
     }
 
     /// The index of the project that all these services are single instances of.

@@ -170,6 +170,7 @@ pub fn resolve_after(
     let orphans = resolver.orphans(&deployment)?;
     let planned = resolver.planned_mounts(&deployment);
     resolver.check_respelt(&planned)?;
+    resolver.check_deployed_paths()?;
     let mounts = resolver.compare_mounts(&planned, &orphans);
     let history = resolver.next_history(planned);
     let log_advice = resolver.log_advice(&deployment, images);
@@ -256,7 +257,8 @@ impl<'a> Resolver<'a> {
             foreign.insert(alias, self.foreign[&key].clone());
         }
         let (services, copied) = (services.collect(), &self.history.copied & &self.existing_keys);
-        History { aliases, foreign, mounts, services, copied, ..History::default() }
+        let deployed_paths = self.deployed_paths();
+        History { aliases, foreign, mounts, services, copied, deployed_paths, ..History::default() }
     }
 
     fn name_services(&mut self, deployment: &Deployment) -> Result<(), ApiError> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::ServiceSpec;
@@ -72,7 +73,7 @@ pub(crate) fn all_lack_files(cx: &Context, volume: VolumeId) -> bool {
 }
 
 fn has_reported(known: &Reports, node: StoreId) -> bool {
-    known.0.values().all(|nodes| nodes.contains_key(&node))
+    known.paths.values().all(|nodes| nodes.contains_key(&node))
 }
 
 /// The service's reports with what was found, and the changes that record that. A node is reported for only until it
@@ -84,11 +85,12 @@ fn merge(
     found: &Survey,
 ) -> (Reports, Vec<Annotation>) {
     let mut known = reports(view, service);
+    let is_running = runs_here(cx, service);
     let mut changed = BTreeSet::new();
-    for (path, nodes) in &mut known.0 {
+    for (path, nodes) in &mut known.paths {
         for (node, content) in found.0.get(path).into_iter().flatten() {
             if *node == cx.me || !nodes.contains_key(node) {
-                let report = Report::after(nodes.get(node), *content);
+                let report = Report::after(nodes.get(node), *content, is_running);
                 if nodes.insert(*node, report) != Some(report) {
                     changed.insert(*node);
                 }
@@ -100,12 +102,22 @@ fn merge(
     let record = |node: StoreId| {
         let key = (service.id, node);
         let mut own: BTreeMap<_, _> = HOST_FILES.readable(view, &key).unwrap_or_default();
-        own.extend(known.0.iter().filter_map(|(path, all)| Some((path.clone(), *all.get(&node)?))));
+        own.extend(
+            known.paths.iter().filter_map(|(path, all)| Some((path.clone(), *all.get(&node)?))),
+        );
         own.retain(|path, _| defined.iter().flatten().any(|read| read == path));
         HOST_FILES.update(view, &key, &own).filter(|_| !own.is_empty())
     };
     let changes = changed.into_iter().filter_map(record).collect();
     (known, changes)
+}
+
+fn runs_here(cx: &Context, service: &ServiceSpec) -> bool {
+    if service.volume.is_some() {
+        return locked(&cx.services.instances).iter().any(|own| own.service == service.id);
+    }
+    let state = locked(&cx.services.stateless.state);
+    state.own.values().any(|own| own.service == service.id && own.is_ready())
 }
 
 async fn publish(cx: &Context, changes: Vec<Annotation>) {

@@ -11,14 +11,23 @@ use super::{Mounts, Source, Wanted};
 use crate::loader::normalize::clean;
 use crate::loader::storage::{is_system_path, relative};
 
+/// The limits of `flocker_engine::bundle`.
+const MAX_BUNDLE_BYTES: u64 = 1 << 30;
+const MAX_BUNDLE_ENTRIES: u64 = 200_000;
+
 /// Rewrites the sources, and returns how those that have changed were written, by service and target.
 pub(in crate::loader) fn unify(
     mounts: &mut BTreeMap<Name, Mounts>,
     directory: &Path,
     shared_paths: &[PathBuf],
+    is_global: impl Fn(&Name) -> bool,
 ) -> BTreeMap<Name, BTreeMap<String, String>> {
     let project = Project { directory, real: resolve(directory), shared_paths };
-    let all = mounts.values().flat_map(|mounts| &mounts.own);
+    // A global service cannot have a volume, and writes to each node's own path.
+    let is_per_node = |service: &Name, wanted: &Wanted| is_global(service) && !wanted.read_only;
+    let all = mounts.iter().flat_map(|(service, mounts)| {
+        mounts.own.iter().filter(move |wanted| !is_per_node(service, wanted))
+    });
     let writable =
         all.filter(|wanted| !wanted.read_only).filter_map(|wanted| project.local(wanted));
     let mut writable: Vec<_> = writable.map(|path| (resolve(&path), path)).collect();
@@ -34,12 +43,12 @@ pub(in crate::loader) fn unify(
 
     let mut respelt = BTreeMap::<Name, BTreeMap<_, _>>::new();
     for (service, mounts) in mounts {
-        for wanted in &mut mounts.own {
+        for wanted in mounts.own.iter_mut().filter(|wanted| !is_per_node(service, wanted)) {
             let Some(local) = project.local(wanted) else { continue };
             let stored = in_writable(&local);
             let written = match &wanted.source {
-                // There is nothing here to deploy, but a node may have files there.
-                Source::Host(..) if stored.is_none() && is_empty(&local) => continue,
+                // The service then runs on a node that has the files.
+                Source::Host(..) if stored.is_none() && !can_deploy(&local) => continue,
                 Source::Host(path, _) => path.clone(),
                 Source::Local(path) if stored.as_ref().is_some_and(|stored| stored != path) => {
                     relative(path, directory)
@@ -118,6 +127,26 @@ fn join(path: &Path, rest: &Path) -> PathBuf {
     path.components().chain(rest.components()).collect()
 }
 
-fn is_empty(path: &Path) -> bool {
-    !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+/// Whether there is something at the path, and a bundle has room for it.
+fn can_deploy(path: &Path) -> bool {
+    let Ok(top) = fs::metadata(path) else { return false };
+    if !top.is_dir() {
+        return top.len() <= MAX_BUNDLE_BYTES;
+    }
+    let mut bytes = 0_u64;
+    let mut entries = 0;
+    let mut unread = vec![path.to_owned()];
+    while let Some(directory) = unread.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => unread.push(entry.path()),
+                found => bytes = bytes.saturating_add(found.map_or(0, |file| file.len())),
+            }
+            entries += 1;
+            if bytes > MAX_BUNDLE_BYTES || entries >= MAX_BUNDLE_ENTRIES {
+                return false;
+            }
+        }
+    }
+    entries > 0
 }

@@ -219,11 +219,13 @@ volumes: {v: {x-flocker: {log-directory: ./pg/wal/}}, w: {}}
 
 /// Loads one service with these mounts. `ROOT` has the project `My_Shop`, and `alias`, which is a link to it.
 fn spelt(mounts: &str) -> Project {
-    let files = [("data/row", ""), ("conf/site", ""), ("../outside/film", "")];
+    let files = [("data/row", ""), ("conf/site", ""), ("../outside/film", ""), ("films/long", "")];
     let loaded = load_with(&files, |options| {
         let directory = options.directory.clone();
         let root = directory.parent().expect("a parent");
         std::os::unix::fs::symlink(&directory, root.join("alias")).expect("links");
+        let film = std::fs::File::options().write(true).open(directory.join("films/long"));
+        film.and_then(|film| film.set_len(2 << 30)).expect("grows");
         std::os::unix::fs::symlink("data", directory.join("link")).expect("links");
         for (name, path) in [("HOME", root), ("ROOT", root), ("PWD", &directory)] {
             options.environment.insert(name.to_owned(), path.display().to_string());
@@ -271,6 +273,7 @@ fn a_path_that_a_copy_cannot_stand_for_stays_on_the_node() {
         "${ROOT}/outside:/a",
         "${PWD}/../outside:/a:ro",
         "${PWD}/missing:/a:ro",
+        "${PWD}/films:/a:ro",
         "${PWD}/app.sock:/a",
         "${PWD}/data:/a:rshared",
         "${PWD}/nas/films:/a",

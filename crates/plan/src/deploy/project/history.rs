@@ -28,6 +28,9 @@ pub struct History {
     pub services: BTreeMap<Name, Fingerprint>,
     /// The relative paths that keep files from another checkout, each with its directory if known.
     pub checkouts: BTreeMap<String, Option<String>>,
+    /// The absolute paths of each service that were in the project's directory, and were deployed from there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub deployed_paths: BTreeMap<Name, BTreeSet<String>>,
     /// The volumes that `service rm` took out of the record.
     pub released: BTreeSet<Name>,
     /// The volumes that the first deployment copied files into. No bundle refills one that is emptied.

@@ -158,3 +158,22 @@ async fn a_path_in_the_project_gets_no_empty_volume_while_a_node_has_its_files()
     let error = deployed.await.unwrap_err();
     assert!(error.message.contains("has some on node node-2"), "{error:?}");
 }
+
+#[tokio::test]
+async fn it_stays_where_its_directory_is_emptied_while_it_runs() {
+    for file in [WITH_VOLUME, STATELESS] {
+        let cluster = gallery(3, &[2], file).await;
+        // A stateless service may otherwise prefer the node with the stray file.
+        cluster.nodes[1].run("flocker node drain node-2").await.unwrap();
+        cluster.nodes[1].create_host_path(PHOTOS, &["README"]);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        until_on(&cluster, "node-3").await;
+        let photo = cluster.nodes[2].directory.path().join("host/mnt/photos/one.jpg");
+        std::fs::remove_file(photo).unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let view = cluster.nodes[0].cx.map_view();
+        let lacking = flocker_records::host_paths::lacking(&view, &cluster.nodes[0].service("app"));
+        assert_eq!(Vec::from_iter(lacking.into_keys()), [cluster.nodes[0].cx.me]);
+        until_on(&cluster, "node-3").await;
+    }
+}

@@ -1,9 +1,10 @@
 //! Refuses to give a service other data although its file has not changed. Pure.
 //!
 //! Releases up to 0.5 went by a path's spelling: an absolute path in the project's directory was a host path, and two
-//! names of one directory were two volumes.
+//! names of one directory were two volumes. And whether an absolute path is in the project's directory depends on
+//! where the file is deployed from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use flocker_base::Name;
@@ -44,6 +45,41 @@ impl Resolver<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a host path in place of the files that were deployed for it.
+    pub(in crate::deploy::project) fn check_deployed_paths(&self) -> Result<(), ApiError> {
+        for draft in &self.request.project.deployment.services {
+            let service = &draft.name;
+            let Some(paths) = self.history.deployed_paths.get(service) else { continue };
+            let bound = binds(draft.engine.options()).find(|bind| paths.contains(bind.source));
+            if let Some(bind) = bound.filter(|_| self.request.adopt.is_none()) {
+                let path = bind.source;
+                return Err(bad(format!(
+                    "service {service} has had the files that were deployed from {path}, but would \
+                     now get that path of its node"
+                ))
+                .hint(
+                    "to keep the deployed files, deploy from the project's directory, or write the \
+                     path relative to it; to use the node's path, add --adopt",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`History::deployed_paths`](crate::deploy::project::history::History::deployed_paths).
+    pub(in crate::deploy::project) fn deployed_paths(&self) -> BTreeMap<Name, BTreeSet<String>> {
+        let project = &self.request.project;
+        let mut all = self.history.deployed_paths.clone();
+        all.retain(|service, _| project.disabled_services.contains(service));
+        for draft in &project.deployment.services {
+            let written = project.storage.respelt.get(&draft.name).into_iter().flatten();
+            let absolute = written.map(|(_, path)| path).filter(|path| path.starts_with('/'));
+            all.insert(draft.name.clone(), absolute.cloned().collect());
+        }
+        all.retain(|_, paths| !paths.is_empty());
+        all
     }
 
     fn check_host_path(

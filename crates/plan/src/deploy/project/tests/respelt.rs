@@ -67,3 +67,24 @@ fn two_volumes_of_one_directory_become_one_only_on_request() {
     world.deploy(&adopting(&request)).unwrap();
     world.deploy(&request).unwrap();
 }
+
+#[test]
+fn the_same_file_from_another_directory_does_not_go_back_to_the_host_path() {
+    let root = tempfile::Builder::new().prefix("shop").tempdir().unwrap();
+    let directory = root.path().join("shop");
+    let mount = format!("'{}/data:/data'", directory.display());
+    let mut world = World::default();
+    let resolve = |world: &World, history: Option<&History>, request: &ProjectRequest| {
+        resolve_after(history, request, &world.mesh, &Images::default(), Scope::Cluster)
+    };
+    let first = load(&directory, &mount);
+    let history = resolve(&world, None, &first).unwrap().history;
+    world.deploy(&first).unwrap();
+    resolve(&world, Some(&history), &first).unwrap();
+
+    let elsewhere = load(&root.path().join("elsewhere"), &mount);
+    let error = resolve(&world, Some(&history), &elsewhere).map(drop).unwrap_err();
+    assert!(error.message.contains("that path of its node"), "{error:?}");
+    let chosen = resolve(&world, Some(&history), &adopting(&elsewhere)).unwrap();
+    assert!(chosen.history.deployed_paths.is_empty());
+}
