@@ -14,6 +14,7 @@ use std::sync::Arc;
 use flocker_base::{Head, StoreId, VolumeId};
 use flocker_gossip::map::Annotation;
 use flocker_gossip::model::Availability;
+use flocker_records::annotations::HISTORY_KNOWN;
 use flocker_records::history::{self, Deletion};
 use flocker_records::nodes::is_removed;
 use flocker_replicate::Guid;
@@ -29,6 +30,7 @@ mod watch;
 
 use crate::catalog::inventory;
 use crate::context::Context;
+use crate::context::capabilities::{Capability, lacks};
 use crate::context::placement::availability;
 use crate::state::snapshot_names;
 pub use survey::Survey;
@@ -42,11 +44,11 @@ pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()
     Ok(())
 }
 
-/// Asks `node`, the volume's replicas and the nodes that have reported a shortfall what they have.
+/// Asks `node`, the volume's replicas and the nodes that have a report what they have.
 /// `None` if the volume has no placement yet.
 pub async fn survey(cx: &Arc<Context>, volume: VolumeId, node: StoreId) -> Option<Survey> {
     let placement = cx.placement(volume)?;
-    let reporters = history::shortfalls(&cx.map_view(), volume).into_iter().map(|(node, _)| node);
+    let reporters = history::reports(&cx.map_view(), volume).into_iter().map(|(node, _)| node);
     let nodes: BTreeSet<StoreId> =
         placement.replicas.iter().copied().chain(reporters).chain([node]).collect();
     let live: Vec<_> = nodes.iter().copied().filter(|node| cx.is_live(*node)).collect();
@@ -67,7 +69,7 @@ pub async fn survey(cx: &Arc<Context>, volume: VolumeId, node: StoreId) -> Optio
         replicas: placement.replicas.iter().copied().collect(),
         leaving: nodes.into_iter().filter(is_leaving).collect(),
         deletions: history::deletions(&view, volume),
-        names: snapshot_names::of(&view, volume),
+        names: snapshot_names::permanent(&view, volume),
     };
     Some(Survey::new(inventories, facts, |line| cx.replicator.expired(volume, line)))
 }
@@ -82,6 +84,22 @@ pub fn record_deletion(
 ) {
     let deletion = Deletion { at: cx.clock.wall(), snapshot, storage_until };
     write(cx, &history::record_deletion(&cx.map_view(), volume, &deletion));
+}
+
+/// Records that a drain has found no only copy on a node, which may be too old to say so itself.
+pub fn record_drained(cx: &Context, node: StoreId) {
+    if !HISTORY_KNOWN.contains(&cx.map_view(), &node) {
+        write(cx, &[HISTORY_KNOWN.set(&node, &false)]);
+    }
+}
+
+/// Whether the map tells what would be lost with a node. Releases before 0.6 report nothing.
+pub fn are_only_copies_known(cx: &Context, node: StoreId) -> bool {
+    let view = cx.map_view();
+    let is_member = cx.members.borrow().nodes.contains_key(&node);
+    let is_drained = availability(&view, node) == Availability::Retired;
+    (is_member && !lacks(cx, node, Capability::Keeping))
+        || HISTORY_KNOWN.readable(&view, &node).is_some_and(|reports| reports || is_drained)
 }
 
 /// Returns whether the map has the changes.

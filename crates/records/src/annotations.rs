@@ -15,7 +15,7 @@ use flocker_routes_core::sites::StoredRule;
 
 mod family;
 
-use crate::history::{Deletion, Shortfall};
+use crate::history::{Deletion, Report};
 use crate::images::ImageReport;
 use crate::lifecycle::schedule;
 use crate::lost_copies::LostCopy;
@@ -64,8 +64,10 @@ annotations! {
     /// Each source has its own key, so that the order of two handovers does not depend on clocks.
     HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
         "an interrupted move of the member is not resumed";
-    /// The earlier snapshots and the branches which that node has, and some replica lacks.
-    HISTORY_SHORTFALLS: "history-shortfalls/" (VolumeId, StoreId) => Vec<Shortfall>, JSON,
+    /// Present once a node's only copies are known: `true` if it reports them itself, `false` if a drain has found none.
+    HISTORY_KNOWN: "history-known/" StoreId => bool, TEXT, "removing that node may need --force";
+    /// What that node has of the volume's history and some replica lacks, and why it gets no more.
+    HISTORY_REPORT: "history-report/" (VolumeId, StoreId) => Report, JSON,
         "removing that node needs --force until it has replaced the record";
     /// What the node has in each host path that the service reads.
     HOST_FILES: "host-files/" (ServiceId, StoreId) => BTreeMap<String, read_only::Report>, JSON, IGNORED;

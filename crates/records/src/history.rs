@@ -9,7 +9,7 @@ use flocker_gossip::map::{Annotation, MapView};
 use flocker_replicate::Guid;
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::{DELETED_HISTORY, HISTORY_SHORTFALLS};
+use crate::annotations::{DELETED_HISTORY, HISTORY_REPORT};
 use crate::nodes::is_removed;
 
 /// A node that stays away for longer may bring back what was deleted meanwhile.
@@ -34,6 +34,15 @@ pub struct Shortfall {
     pub what: String,
 }
 
+/// What a node says about its copy of a volume. It says nothing while all replicas have everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub shortfalls: Vec<Shortfall>,
+    /// Why it does not copy what it lacks, as words that follow its name.
+    pub obstacle: Option<String>,
+}
+
 /// The changes that record a deletion, and drop those that are no longer needed.
 pub fn record_deletion(view: &MapView, volume: VolumeId, deletion: &Deletion) -> Vec<Annotation> {
     let stale = DELETED_HISTORY.all(view).filter(|((volume, _), earlier)| {
@@ -50,18 +59,18 @@ pub fn deletions(view: &MapView, volume: VolumeId) -> Vec<Deletion> {
 }
 
 /// What each node last reported of a volume.
-pub fn shortfalls(view: &MapView, volume: VolumeId) -> Vec<(StoreId, Vec<Shortfall>)> {
-    let all = HISTORY_SHORTFALLS.under(view, &volume);
-    all.map(|(node, shortfalls)| (node, shortfalls.unwrap_or_default())).collect()
+pub fn reports(view: &MapView, volume: VolumeId) -> Vec<(StoreId, Report)> {
+    let all = HISTORY_REPORT.under(view, &volume);
+    all.map(|(node, report)| (node, report.unwrap_or_default())).collect()
 }
 
 /// What would be lost with a node, by its last report. The node need not be up.
 pub fn only_copies(view: &MapView, volume: VolumeId, node: StoreId) -> BTreeSet<String> {
-    let Ok(reported) = HISTORY_SHORTFALLS.get(view, &(volume, node)) else {
+    let Ok(reported) = HISTORY_REPORT.get(view, &(volume, node)) else {
         return ["history whose record is unreadable".to_owned()].into();
     };
     let is_alone = |it: &Shortfall| it.holders.iter().all(|holder| is_removed(view, *holder));
-    reported.into_iter().flatten().filter(is_alone).map(|it| it.what).collect()
+    reported.unwrap_or_default().shortfalls.into_iter().filter(is_alone).map(|it| it.what).collect()
 }
 
 /// The change that makes a node's report say this, unless it does.
@@ -69,20 +78,20 @@ pub fn report(
     view: &MapView,
     volume: VolumeId,
     node: StoreId,
-    shortfalls: Vec<Shortfall>,
+    report: &Report,
 ) -> Option<Annotation> {
     let key = (volume, node);
-    if shortfalls.is_empty() {
-        HISTORY_SHORTFALLS.contains(view, &key).then(|| HISTORY_SHORTFALLS.remove(&key))
+    if *report == Report::default() {
+        HISTORY_REPORT.contains(view, &key).then(|| HISTORY_REPORT.remove(&key))
     } else {
-        HISTORY_SHORTFALLS.update(view, &key, &shortfalls)
+        HISTORY_REPORT.update(view, &key, report)
     }
 }
 
 /// The changes that drop the reports of removed nodes and of purged volumes.
 pub fn drop_stale_reports(view: &MapView) -> Vec<Annotation> {
-    let stale = HISTORY_SHORTFALLS
+    let stale = HISTORY_REPORT
         .keys(view)
         .filter(|(volume, node)| view.is_volume_deleted(volume) || is_removed(view, *node));
-    stale.map(|key| HISTORY_SHORTFALLS.remove(&key)).collect()
+    stale.map(|key| HISTORY_REPORT.remove(&key)).collect()
 }

@@ -210,19 +210,7 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
     for (service, _) in flocker_agent::diagnosis::image_copies::last_copies(cx, &[spec.store]) {
         outcome.needs_force.push(format!("no other live node has the image of service {service}"));
     }
-    for volume in view.volumes().map(|listed| &listed.spec) {
-        let lost = Vec::from_iter(history::only_copies(view, volume.id, spec.store)).join(", ");
-        if lost.is_empty() {
-            continue;
-        }
-        let text = format!("{} has the only copy of {lost} of volume {}", spec.name, volume.name);
-        if volume.policy.trash.is_some() {
-            outcome.means.push(format!("{text}, which is in the trash"));
-        } else {
-            let drain = format!("flocker node drain {} --for-removal", spec.name);
-            outcome.needs_force.push(format!("{text} (while it is up, '{drain}' copies that)"));
-        }
-    }
+    add_lost_history(cx, view, spec, &mut outcome);
     let nodes: Vec<NodeInfo> = view.nodes().map(|node| info(cx, &node.spec)).collect();
     if may_be_cut_off_from(spec.store, &nodes) {
         outcome.needs_force.push(format!(
@@ -231,6 +219,32 @@ fn removal(cx: &Context, view: &MapView, spec: &NodeSpec) -> Outcome {
         ));
     }
     outcome
+}
+
+/// Adds the snapshots and branches that only this node has.
+fn add_lost_history(cx: &Context, view: &MapView, node: &NodeSpec, outcome: &mut Outcome) {
+    let name = &node.name;
+    let is_known = flocker_agent::history::are_only_copies_known(cx, node.store);
+    for volume in view.volumes().map(|listed| &listed.spec) {
+        let lost = Vec::from_iter(history::only_copies(view, volume.id, node.store)).join(", ");
+        let placed = view.placement(&volume.id).is_some_and(|it| it.replicas.contains(&node.store));
+        let text = if !lost.is_empty() {
+            format!("{name} has the only copy of {lost} of volume {}", volume.name)
+        } else if !is_known && (placed || volume.birth.replicas.contains(&node.store)) {
+            format!(
+                "{name} has never said whether it has the only copy of snapshots of volume {}",
+                volume.name
+            )
+        } else {
+            continue;
+        };
+        if volume.policy.trash.is_some() {
+            outcome.means.push(format!("{text}, which is in the trash"));
+        } else {
+            let drain = format!("flocker node drain {name} --for-removal");
+            outcome.needs_force.push(format!("{text} (while it is up, '{drain}' sees to that)"));
+        }
+    }
 }
 
 /// Whether `target` is one of several unreachable nodes that are at least as many as the live ones.

@@ -1,11 +1,14 @@
 //! Copies what this node's replicas lack, one snapshot at a time.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flocker_base::{BootTime, StoreId, VolumeId};
-use flocker_replicate::{Destination, Guid, HistoryCopy, PoolSpace};
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, Name, StoreId, VolumeId};
+use flocker_replicate::{
+    BackendError, Destination, Guid, HistoryCopy, PoolSpace, Reason, ReplicateError, SessionError,
+};
 use flocker_tasks::spawn_blocking;
 use tokio::sync::watch;
 
@@ -22,13 +25,27 @@ const RETRY_FACTOR: u32 = 10;
 /// The pause before a snapshot is copied once more from a node that is waiting to give it up.
 const REPEAT_FOR_LEAVING: Duration = Duration::from_secs(600);
 
+pub(super) const NO_ROOM: &str = "has too little free space for it";
+
 /// The volumes that lack something, each at most once.
 #[derive(Debug, Default)]
-pub(super) struct Queue(watch::Sender<VecDeque<VolumeId>>);
+pub(super) struct Queue {
+    waiting: watch::Sender<VecDeque<VolumeId>>,
+    /// Why the last attempt for a volume failed, as words that follow this node's name.
+    failures: Mutex<HashMap<VolumeId, String>>,
+}
 
 impl Queue {
+    pub(super) fn failure(&self, volume: VolumeId) -> Option<String> {
+        locked(&self.failures).get(&volume).cloned()
+    }
+
+    pub(super) fn clear_failure(&self, volume: VolumeId) {
+        locked(&self.failures).remove(&volume);
+    }
+
     pub(super) fn push(&self, volume: VolumeId) {
-        self.0.send_modify(|queue| {
+        self.waiting.send_modify(|queue| {
             if !queue.contains(&volume) {
                 queue.push_back(volume);
             }
@@ -36,9 +53,9 @@ impl Queue {
     }
 
     async fn pop(&self) -> Option<VolumeId> {
-        self.0.subscribe().wait_for(|queue| !queue.is_empty()).await.ok()?;
+        self.waiting.subscribe().wait_for(|queue| !queue.is_empty()).await.ok()?;
         let mut first = None;
-        self.0.send_modify(|queue| first = queue.pop_front());
+        self.waiting.send_modify(|queue| first = queue.pop_front());
         first
     }
 }
@@ -59,7 +76,7 @@ pub(super) async fn run(cx: &Arc<Context>, queue: &Queue) {
         let Some(survey) = survey(cx, volume, cx.me).await else { continue };
         complete_deletions(cx, volume, &survey).await;
         // The next turn also finds what was deleted while it was being copied.
-        if take_turn(cx, volume, &survey, &mut retries).await {
+        if take_turn(cx, volume, &survey, &mut retries, queue).await {
             queue.push(volume);
         }
     }
@@ -71,6 +88,7 @@ async fn take_turn(
     volume: VolumeId,
     survey: &Survey,
     retries: &mut Retries,
+    queue: &Queue,
 ) -> bool {
     let mut bases = survey.bases(cx.me);
     let mut copied = 0;
@@ -90,17 +108,34 @@ async fn take_turn(
             Ok(()) => {
                 tracing::debug!(%volume, %snapshot, %from, to = ?copy.to, "copied history");
                 copied += 1;
+                queue.clear_failure(volume);
                 bases.extend((copy.to == Destination::Line).then(|| copy.snapshot.ancestor()));
             }
             Err(error) => {
                 tracing::info!(%volume, %snapshot, %from, %error, "cannot copy history yet");
                 failures += 1;
+                if let Some(why) = describe(&error, &from) {
+                    locked(&queue.failures).insert(volume, why);
+                }
                 let pause = RETRY.max(cx.now().saturating_since(began) * RETRY_FACTOR);
                 retries.insert((guid, copy.from), cx.now() + pause);
             }
         }
     }
     copied > 0
+}
+
+/// What the operator is told of a failure, unless it only has to wait. The words go into the map, so they do not vary.
+fn describe(error: &ReplicateError, from: &Name) -> Option<String> {
+    let ReplicateError::Session { source, .. } = error else {
+        return Some(format!("cannot reach {from}"));
+    };
+    match source {
+        SessionError::Refused { reason: Reason::Busy, .. }
+        | SessionError::Backend(BackendError::Busy(_)) => None,
+        SessionError::Backend(BackendError::Full { .. }) => Some(NO_ROOM.to_owned()),
+        _ => Some(format!("cannot copy it from {from} (see its log)")),
+    }
 }
 
 /// Orders the copies so that each builds on the one before, and comes from the nearest node that can send it.
@@ -116,7 +151,7 @@ fn in_order(cx: &Context, mut copies: Vec<HistoryCopy>) -> Vec<HistoryCopy> {
 }
 
 /// History takes no space that is running short, which is well before snapshots are removed to free it.
-async fn has_room(cx: &Context, volume: VolumeId) -> bool {
+pub(super) async fn has_room(cx: &Context, volume: VolumeId) -> bool {
     let backend = Arc::clone(&cx.backend);
     let space =
         spawn_blocking(move || backend.outside_pool(volume).unwrap_or(backend).pool_space());

@@ -29,6 +29,7 @@ pub(super) struct Facts {
     /// The nodes that are drained for removal, or removed.
     pub(super) leaving: BTreeSet<StoreId>,
     pub(super) deletions: Vec<Deletion>,
+    /// The snapshots that users have named, alone or in a restore point.
     pub(super) names: Vec<(String, Guid)>,
 }
 
@@ -90,10 +91,10 @@ impl Survey {
     }
 
     /// The snapshots that this node can do without: those on another replica, and its newest if the master's
-    /// history has passed through that.
+    /// history has passed through that or a user has dropped it.
     pub(crate) fn dispensable(&self, node: StoreId) -> Vec<Guid> {
         let newest = self.holdings.get(&node).and_then(|holding| holding.line.last());
-        let passed = newest.filter(|newest| self.is_on_masters_line(newest));
+        let passed = newest.filter(|it| self.is_on_masters_line(it) || self.was_deleted(it));
         let elsewhere = self.other_replicas(node).flat_map(|(_, holding)| &holding.held);
         elsewhere.copied().chain(passed.map(|newest| newest.guid)).collect()
     }
@@ -114,7 +115,8 @@ impl Survey {
         let is_replica = self.facts.replicas.contains(&node);
         let mut all = BTreeSet::new();
         for info in self.kept_snapshots(node, own) {
-            if !is_replica || Some(info.head) < replicated {
+            let is_named = self.facts.names.iter().any(|(_, guid)| *guid == info.guid);
+            if !is_replica || is_named || Some(info.head) < replicated {
                 all.extend(shortfall(info, self.describe(info), false));
             }
         }
@@ -227,7 +229,13 @@ impl Survey {
         let unreplicated = holding.line.last().filter(|newest| {
             !self.facts.replicas.contains(&node) && !self.is_on_masters_line(newest)
         });
+        // They were copied as one branch, and go with it.
+        let is_dropped = self.has_answered(self.facts.master)
+            && unreplicated.is_some_and(|newest| self.was_deleted(newest));
         holding.line.iter().filter(move |info| {
+            if is_dropped && !self.is_on_masters_line(info) {
+                return false;
+            }
             let is_expired = self.expired.as_ref().is_some_and(|all| all.contains(&info.guid));
             let is_exempt = unreplicated == Some(*info) || holding.is_on_previous_storage(info);
             (is_exempt || !is_expired) && !self.is_deleted(holding, info)

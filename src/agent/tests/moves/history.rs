@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use flocker_base::VolumeId;
-use flocker_records::history::shortfalls;
+use flocker_gossip::membership::Liveness;
+use flocker_records::annotations::HISTORY_KNOWN;
+use flocker_records::history::reports;
 use flocker_replicate::{Guid, Retention};
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually};
@@ -68,7 +70,7 @@ impl Shop {
         let is_done = |node: &TestNode| {
             node.cx.replicator.head(self.volume).is_some()
                 && self.rows(node) == rows
-                && shortfalls(&node.cx.map_view(), self.volume).is_empty()
+                && reports(&node.cx.map_view(), self.volume).is_empty()
         };
         let what = format!("all nodes have {rows:?}");
         eventually(&what, async || self.cluster.nodes.iter().all(is_done).then_some(())).await;
@@ -165,7 +167,7 @@ async fn what_is_removed_for_space_is_not_copied_again_and_again() {
     replica.cx.backend.prune(shop.volume, &Retention::newest(1)).unwrap();
     shop.cluster.isolate(0).await;
     shop.cluster.heal().await;
-    let is_reported = async || shortfalls(&replica.cx.map_view(), shop.volume).pop();
+    let is_reported = async || reports(&replica.cx.map_view(), shop.volume).pop();
     eventually("the others notice", is_reported).await;
     tokio::time::sleep(Duration::from_secs(90)).await;
     assert_eq!(shop.rows(replica), ["tuesday"]);
@@ -186,4 +188,18 @@ async fn what_has_expired_is_not_copied() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(shop.rows(first), BOTH);
     assert_eq!(shop.rows(replica), ["tuesday"]);
+}
+
+#[tokio::test]
+async fn a_node_that_never_reported_is_removed_only_by_force() {
+    let mut shop = Shop::with_replicas().await;
+    shop.cluster.change_member(2, |member| {
+        member.facts.version = OLD_RELEASE.to_owned();
+        member.liveness = Liveness::Suspected;
+    });
+    let first = shop.cluster.nodes[2].cx.me;
+    shop.stop_first_server().await;
+    shop.cluster.nodes[0].cx.map.edit_annotated(&[], &[HISTORY_KNOWN.remove(&first)]).unwrap();
+    let refusal = shop.run("node rm node-3 --yes").await.unwrap_err();
+    assert!(refusal.contains("node-3 has never said whether it has the only copy"), "{refusal}");
 }

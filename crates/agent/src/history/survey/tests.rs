@@ -172,3 +172,21 @@ fn without_a_proven_time_only_what_leaves_is_copied() {
     assert_eq!(missing(&survey, 1), ["11"]);
     assert_eq!(survey.only_copies(node(2)), ["earlier snapshots"]);
 }
+
+#[test]
+fn a_named_snapshot_is_reported_before_replication_has_reached_it() {
+    let holdings = [holding(&[11, 12], &[]), holding(&[11], &[])];
+    let names = vec![("before-upgrade".to_owned(), [12; 16])];
+    let survey = survey(&holdings, Facts { names, ..facts() }, &[]);
+    assert_eq!(survey.only_copies(node(1)), ["snapshot before-upgrade"]);
+}
+
+#[test]
+fn a_dropped_branch_takes_all_unreplicated_snapshots_with_it() {
+    let master = holding(&[11, 21], &[]);
+    let holdings = [master.clone(), master, holding(&[11, 12, 13], &[])];
+    let survey = survey(&holdings, deleting(13, None), &[]);
+    assert_eq!(missing(&survey, 1), NONE);
+    assert_eq!(survey.only_copies(node(3)), NONE);
+    assert!(survey.dispensable(node(3)).contains(&[13; 16]));
+}

@@ -7,10 +7,11 @@ use std::time::Duration;
 use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::placement::leaves_with_drain;
-use flocker_agent::history::survey;
+use flocker_agent::context::takeover::lasting_obstacle;
+use flocker_agent::history::{record_drained, survey};
 use flocker_base::{BootTime, StoreId, VolumeId};
-use flocker_gossip::model::{Availability, VolumeSpec};
-use flocker_records::history::only_copies;
+use flocker_gossip::model::Availability;
+use flocker_records::history::{only_copies, reports};
 use futures_util::{StreamExt as _, stream};
 
 use super::Remaining;
@@ -44,39 +45,73 @@ impl Handover {
         let volumes = view.volumes().map(|it| &it.spec);
         let mut checks = Vec::new();
         for volume in volumes.filter(|it| leaves_with_drain(cx, it, Availability::Retired)) {
-            for node in nodes.iter().copied().filter(|node| cx.is_live(*node)) {
+            for node in nodes.iter().copied() {
                 if !self.done.contains(&(volume.id, node)) {
-                    checks.push(async move { (volume, node, is_needed(cx, volume, node).await) });
+                    checks.push(async move { (volume, node, examine(cx, volume.id, node).await) });
                 }
             }
         }
         let checked: Vec<_> = stream::iter(checks).buffer_unordered(AT_ONCE).collect().await;
         self.remaining.clear();
-        for (volume, node, is_needed) in checked {
-            if is_needed {
-                let why = obstacle(cx, volume.id, node);
-                self.remaining.insert((volume.name.clone(), node, HISTORY), why);
-            } else {
-                self.done.insert((volume.id, node));
+        for (volume, node, verdict) in checked {
+            match verdict {
+                Verdict::Copied => {
+                    self.done.insert((volume.id, node));
+                }
+                Verdict::Unknown => {}
+                Verdict::Needed(why) => {
+                    self.remaining.insert((volume.name.clone(), node, HISTORY), why);
+                }
             }
+        }
+        for node in nodes.iter().filter(|node| self.remaining.is_empty() && cx.is_live(**node)) {
+            record_drained(cx, *node);
         }
         self.next = cx.now() + SURVEY_EVERY;
         self.remaining.clone()
     }
 }
 
+/// Whether a volume's history still needs a node.
+enum Verdict {
+    Copied,
+    /// The node is down or unhealthy, and has reported no only copy. Waiting would not tell more.
+    Unknown,
+    /// With the reason, if more than time is needed.
+    Needed(Option<String>),
+}
+
 /// The node's own report must be clear too, because `node rm` goes by that once the node is stopped.
-async fn is_needed(cx: &Arc<Context>, volume: &VolumeSpec, node: StoreId) -> bool {
-    let survey = survey(cx, volume.id, node).await;
-    survey.is_some_and(|survey| !survey.only_copies(node).is_empty())
-        || !only_copies(&cx.map_view(), volume.id, node).is_empty()
+async fn examine(cx: &Arc<Context>, volume: VolumeId, node: StoreId) -> Verdict {
+    let is_reported = || !only_copies(&cx.map_view(), volume, node).is_empty();
+    let needed = |why: &str| Verdict::Needed(Some(why.to_owned()));
+    if !cx.is_live(node) {
+        return if is_reported() { needed("the node is down") } else { Verdict::Unknown };
+    }
+    let Some(survey) = survey(cx, volume, node).await else { return Verdict::Unknown };
+    if is_reported() || !survey.only_copies(node).is_empty() {
+        Verdict::Needed(obstacle(cx, volume, node))
+    } else if survey.has_answered(node) {
+        Verdict::Copied
+    } else if lasting_obstacle(cx, node).is_some() {
+        Verdict::Unknown
+    } else {
+        needed("it does not list its snapshots")
+    }
 }
 
 fn obstacle(cx: &Context, volume: VolumeId, node: StoreId) -> Option<String> {
-    let is_old = |node: &StoreId| lacks(cx, *node, Capability::Keeping);
-    let mut others = cx.placement(volume)?.replicas;
-    others.retain(|other| *other != node);
-    let old =
-        if is_old(&node) { node } else { *others.first().filter(|_| others.iter().all(is_old))? };
-    Some(format!("{} cannot copy snapshots and branches until it is upgraded", cx.name_of(old)))
+    let reports = reports(&cx.map_view(), volume);
+    let of = |node: StoreId| {
+        let why = if lacks(cx, node, Capability::Keeping) {
+            "cannot copy snapshots and branches until it is upgraded"
+        } else {
+            reports.iter().find(|(other, _)| *other == node)?.1.obstacle.as_deref()?
+        };
+        Some(format!("{} {why}", cx.name_of(node)))
+    };
+    let replicas = cx.placement(volume)?.replicas;
+    let others = replicas.into_iter().filter(|other| *other != node);
+    // One replica that can take it is enough.
+    of(node).or_else(|| others.map(of).collect::<Option<Vec<_>>>()?.pop())
 }
