@@ -85,6 +85,7 @@ step_old_storage() {
   scripts/compatibility state "$target_dir/debug/flocker" btrfs
   scripts/compatibility state "$target_dir/debug/flocker" zfs
   scripts/compatibility backup "$target_dir/debug/flocker"
+  FLOCKER_BIN="$target_dir/debug/flocker" HOSTS_BIN="$target_dir/debug/hosts" scripts/checks/old-containers
 }
 
 step_docker_essentials() {
