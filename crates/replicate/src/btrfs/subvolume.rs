@@ -81,6 +81,8 @@ pub(super) fn destroy(path: &Path) -> Result<()> {
 }
 
 fn destroy_within(folder: &Path) -> io::Result<()> {
+    // A subvolume cannot be removed if it, or the directory that has it, is immutable.
+    File::open(folder).into_iter().for_each(unlock);
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if !entry.file_type()?.is_dir() {

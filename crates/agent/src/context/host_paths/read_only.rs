@@ -158,6 +158,10 @@ async fn report(cx: &Context) {
         nodes.retain(|node| *node == cx.me || is_mute(*node));
         let found = survey(cx, &service.options().read_only_paths(), &nodes, ASK_TIMEOUT).await;
         publish(cx, merge(cx, &cx.map_view(), service, &found).1).await;
+        // Its start, or a campaign for its volume, may be waiting for a report.
+        if let Some(volume) = service.volume_id() {
+            cx.wake.for_volume(volume);
+        }
     }
     let view = cx.map_view();
     let reading: BTreeSet<_> = readers(&view).map(|service| service.id).collect();

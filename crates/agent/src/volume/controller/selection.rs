@@ -8,7 +8,7 @@ use flocker_engine::{Exit, Instance};
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::instance::limits::WITH_VOLUME;
 use flocker_records::lifecycle::Phase;
-use flocker_records::{ensembles, updates};
+use flocker_records::{ensembles, host_paths, updates};
 
 use super::Controller;
 use crate::context::Context;
@@ -50,6 +50,16 @@ fn can_be_replaced(cx: &Context, volume: VolumeId, service: &ServiceSpec) -> boo
     cx.instances_of(volume).iter().all(|instance| instance.service == service.id)
         && cx.map_view().volume(&volume).is_some_and(|listed| {
             has_failover_candidate(cx, &listed.spec, cx.placement(volume).as_ref())
+        })
+}
+
+/// Whether the service lacks its host files here, and no replica could take over. The volume is then announced without
+/// it, so that it can be moved to a node that has them.
+fn awaits_move(cx: &Context, volume: VolumeId, service: &ServiceSpec) -> bool {
+    let view = cx.map_view();
+    host_paths::lacking(&view, service).contains_key(&cx.me)
+        && view.volume(&volume).is_some_and(|listed| {
+            !has_failover_candidate(cx, &listed.spec, cx.placement(volume).as_ref())
         })
 }
 
@@ -104,6 +114,7 @@ impl Controller {
             let is_wanted = !service.stopped
                 && !cx.services.runs.is_undecided(service.id, |_| runs)
                 && network_since(&cx, &service).is_some()
+                && (runs || !awaits_move(&cx, volume, &service))
                 && match cx.phase(&service) {
                     Phase::Active => true,
                     Phase::Waiting(_) | Phase::Stopped => runs,

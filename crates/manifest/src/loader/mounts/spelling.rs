@@ -50,7 +50,7 @@ pub(in crate::loader) fn unify(
                 // The service then runs on a node that has the files.
                 Source::Host(..) if stored.is_none() && !can_deploy(&local) => continue,
                 Source::Host(path, _) => path.clone(),
-                Source::Local(path) if stored.as_ref().is_some_and(|stored| stored != path) => {
+                Source::Local(path) if stored.as_ref().unwrap_or(&local) != path => {
                     relative(path, directory)
                 }
                 _ => continue,

@@ -13,6 +13,7 @@ use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_placement::eligibility::{Host, Refusal, Role, eligible};
 use flocker_placement::moves::Unit;
+use flocker_records::host_paths;
 
 use super::Move;
 use crate::context::MoveContext;
@@ -78,6 +79,8 @@ fn check_movable(cx: &Context, volume: VolumeId) -> Result<(), ApiError> {
     let (running, active) = (cx.instances_of(volume), cx.active_with(volume));
     let is_ready = |it: &&ServiceSpec| {
         it.options().job
+            // It can become ready only on another node.
+            || host_paths::lacking(&cx.map_view(), it).contains_key(&cx.me)
             || running
                 .iter()
                 .any(|runs| runs.service == it.id && cx.services.readiness.has(it.id, runs.epoch))

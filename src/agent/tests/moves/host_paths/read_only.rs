@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{PHOTOS, lose_last, node_of_app, problem};
+use super::{PHOTOS, lose_last, node_of_app};
 use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::api::Operations as _;
 
@@ -86,7 +86,9 @@ async fn it_fails_over_only_once_a_node_has_the_files() {
         let mut cluster = gallery(3, &[2], file).await;
         lose_last(&mut cluster).await;
         assert!(cluster.instances("app").await.is_empty());
-        assert!(problem(&cluster).await.text.contains("node-3"));
+        let all = cluster.nodes[0].api.status().await.unwrap().attention;
+        let advice = "it reads /mnt/photos. Its files were on node-3";
+        assert!(all.iter().any(|problem| problem.text.contains(advice)), "{all:#?}");
         cluster.nodes[0].create_host_path(PHOTOS, &["one.jpg"]);
         until_on(&cluster, "node-1").await;
     }
