@@ -157,7 +157,7 @@ class Soak:
         for host in HOSTS:
             say(f"upgrading host-{host}")
             with self.withdrawn(host):
-                answer = json.loads(flocker("upgrade", "--yes", "--json", f"--node=host-{host}"))
+                answer = json.loads(flocker("upgrade", "--yes", "--discard-files", "--json", f"--node=host-{host}"))
             require(answer["nodes"] == [f"host-{host}"], f"host-{host} was not upgraded: {answer}")
         self.await_recovery()
         self.history.operations.append("upgrade")
