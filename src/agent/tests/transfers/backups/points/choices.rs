@@ -1,5 +1,6 @@
 //! A restore asks where it cannot know which data is meant, and a deletion is checked.
 
+use flocker_gossip::map::Edit;
 use flocker_protocol::moment::Moment;
 
 use super::*;
@@ -126,7 +127,11 @@ async fn a_plan_shows_the_time_in_its_zone_and_the_future_is_refused() {
 async fn a_restore_of_a_volume_asks_although_the_project_has_another_name_now() {
     let cluster = unscheduled(&["test"], SHOP).await;
     let good = back_up_point(&cluster).await;
+    let old = cluster.nodes[0].volume("uploads").id;
     remove_project(&cluster).await;
+    // While it is in the trash, another project cannot have its name.
+    cluster.nodes[0].cx.map.edit([Edit::DeleteVolume(old)]).unwrap();
+    cluster.converge().await;
     cluster.try_up_as("main", SHOP, |_| {}).await.unwrap();
     cluster.settle().await;
     back_up(&cluster, volume("uploads")).await;
