@@ -195,8 +195,10 @@ async fn bring_back(
     name: &str,
     lost: &BTreeMap<&String, &BootTime>,
 ) -> Result<()> {
-    let known: BTreeSet<String> =
-        branches_on(&mesh.status((victim + 1) % NODES.len()).await?, name);
+    // The victim has copies of earlier branches, which the other nodes have too.
+    let before = mesh.status((victim + 1) % NODES.len()).await?;
+    let earlier = before.volumes.iter().flat_map(|volume| &volume.branches);
+    let known: BTreeSet<String> = earlier.map(|branch| branch.name.clone()).collect();
     mesh.node_mut(victim)?.start(None)?;
     mesh.node_mut(victim)?.wait_until_up().await?;
     let back = |s: &flocker::api::Status| {
