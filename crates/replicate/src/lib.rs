@@ -16,7 +16,8 @@
 //! backend
 //! file_tree
 //! fs
-//! error retention space
+//! error space
+//! retention
 //! model
 //! hooks fence bandwidth transport
 //! ```
