@@ -30,6 +30,8 @@ container() { on "${2#host-}" docker ps --quiet --filter "label=com.docker.compo
 was_standby() { [ "$(on "${1#host-}" docker inspect --format '{{.Config.OpenStdin}}' "$(container db "$1")")" = true ]; }
 
 setup flocker deploy --wait --timeout 120s --quiet
+# An empty volume gets no standby container.
+setup inside db 'echo rows >/data/table'
 for service in db web; do
   setup inside $service 'echo upload >/app/photo && chown 12:34 /app/photo && chmod 4754 /app/photo && touch /app/pending &&
     ln -s photo /app/link && mkdir -m 1730 /app/empty && rm /etc/group && rm -rf /home && mkdir /home'
