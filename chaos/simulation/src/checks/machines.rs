@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{Check, expected, settled};
 use crate::cluster::{self, within};
-use crate::faults::Fault;
+use crate::faults::{Fault, lasting};
 use crate::history::history;
 use crate::machine::Machine;
 use crate::machine::containers::Container;
@@ -50,7 +50,9 @@ pub(crate) async fn probe_shortage(fault: Fault, members: &[&'static Machine]) {
 /// Strikes the node of a service with a volume. `NoDataLost` judges the data on which that returns.
 pub(crate) async fn probe_lasting(fault: Fault) {
     let before = writers();
-    let Some(victim) = try_pick(&before).map(|own| cluster::machines()[own.node]) else { return };
+    let machines = before.iter().map(|own| cluster::machines()[own.node]);
+    let victims = machines.filter(|machine| lasting::can_hit(fault, machine));
+    let Some(victim) = try_pick(victims) else { return };
     let others = settled::problems().await.unwrap_or_default();
     fault.during(victim, sleep(seconds(1.0..10.0))).await;
     // An agent that has just started does not suspect its peers yet.

@@ -29,19 +29,15 @@ const fn loss(name: &'static str, inject: super::Inject) -> Fault {
 pub(crate) const LOST_VOLUME: Fault =
     loss("lost volume", |machine| lose(machine, |_| true, MemoryBackend::lose_volume));
 
+pub(crate) const LOST_LOG: Fault = loss("lost log", |machine| {
+    lose(machine, |volume| is_split(machine, volume), MemoryBackend::lose_log)
+});
+
 pub(crate) const ALL: [Fault; 7] = [
     loss("lost live directory", |machine| {
         lose(machine, |_| true, MemoryBackend::lose_live_directory)
     }),
-    loss("lost log", |machine| {
-        let is_split = |volume| {
-            machine
-                .storage
-                .iter()
-                .any(|backend| matches!(backend.log_directory(volume), Ok(Some(_))))
-        };
-        lose(machine, is_split, MemoryBackend::lose_log)
-    }),
+    LOST_LOG,
     LOST_VOLUME,
     loss("lost pool", |machine| replace_storage(machine, Default::default())),
     loss("older pool", |machine| {
@@ -61,6 +57,17 @@ pub(crate) const ALL: [Fault; 7] = [
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     ALL.into_iter().map(|fault| fault.name)
+}
+
+/// Whether the fault would do anything to this machine.
+pub(crate) fn can_hit(fault: Fault, machine: &Machine) -> bool {
+    let volumes =
+        Vec::from_iter(machine.containers().running.values().map(|own| own.launch.volume));
+    fault.name != LOST_LOG.name || volumes.into_iter().any(|volume| is_split(machine, volume))
+}
+
+fn is_split(machine: &Machine, volume: VolumeId) -> bool {
+    machine.storage.iter().any(|backend| matches!(backend.log_directory(volume), Ok(Some(_))))
 }
 
 /// Remembers the state to which a pool can return.

@@ -74,7 +74,7 @@ impl Plan {
             enabled.partition(|operation| operation.is_for_emergency());
         let faults: Vec<_> =
             faults::ALL.into_iter().filter(|fault| names.contains(&fault.name)).collect();
-        Self {
+        let mut plan = Self {
             nodes: if names.contains(&"drain for removal") {
                 pick([3, 4, 4])
             } else {
@@ -108,6 +108,12 @@ impl Plan {
             operations,
             emergency,
             faults,
+        };
+        // Few seeds have a split log, so half of those lose it.
+        let has_log = plan.variant.has_log && plan.projects.contains(&SHOP);
+        if has_log && only.is_empty() && seed.is_multiple_of(2) {
+            plan.ending = Ending::Lasting(lasting::LOST_LOG);
         }
+        plan
     }
 }
