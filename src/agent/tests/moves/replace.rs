@@ -104,10 +104,11 @@ async fn a_member_without_replicas_is_replaced_on_the_free_node() {
     let promoted = replace(true).await.unwrap();
     assert!(promoted.serving.is_some() && promoted.node != peer.cx.name, "{promoted:?}");
 
-    let old = &cluster.nodes[lost];
-    old.write(volume, "late", "");
+    let new = cluster.nodes.iter().find(|node| node.cx.name == promoted.node).unwrap();
+    cluster.nodes[lost].write(volume, "late", "");
     cluster.heal().await;
-    until_in_a_branch(old, volume, "late").await;
+    // The old node gives its copy up once the new master has the branch.
+    until_in_a_branch(new, volume, "late").await;
     assert_eq!(cluster.instances("db1").await.len(), 1);
     assert!(cluster.files("db1", "/data").is_empty());
 }
@@ -155,7 +156,8 @@ async fn depose_after_a_snapshot(is_dropped: bool) {
         publish_placement(&target.cx, &target.volume("db1"), epoch, without_old).await.unwrap();
     }
     cluster.heal().await;
-    until_in_a_branch(old, volume, "late").await;
+    // A node that is no replica gives its copy up once the new master has the branch.
+    until_in_a_branch(target, volume, "late").await;
 }
 
 #[tokio::test]
