@@ -42,7 +42,7 @@ setup "$COMPOSE_BIN" up -d --force-recreate
 equal "Compose gets the current data" "new new" "$(docker exec project-db-1 cat /data/row /uploads/row | xargs)"
 
 setup flocker down --volumes --yes
-setup flocker volume rm ./uploads ./db.conf --yes
+for path in ./uploads ./db.conf; do setup flocker volume rm "$path" --yes; done
 setup flocker deploy --take-over --wait --timeout 120s
 setup flocker exec -T db sh -c 'echo newest >/data/row'
 setup docker rm project-db-1-before-flocker
