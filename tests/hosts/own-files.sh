@@ -1,5 +1,5 @@
 #!/bin/bash
-# Moves and drains carry what containers have created, changed and deleted outside their volumes.
+# Moves, drains and an agent's shutdown carry what containers have created, changed and deleted outside their volumes.
 # Needs: --hosts 3 --images busybox
 # shellcheck source=tests/hosts/prelude.bash
 . "$(dirname "$0")/prelude.bash"
@@ -65,3 +65,10 @@ setup inside db 'busybox fallocate -l 1100000000 /app/huge'
 refute "a move is refused beyond the limit" flocker move db --to "$(elsewhere)"
 refute "so is a drain" flocker node drain "$to"
 equal "and nothing has stopped" "$before" "$(container db "$to") $(container web "$to")"
+
+setup inside db 'rm /app/huge'
+# The client talks to host-1, which is not the node that stops.
+setup kill -TERM "$(pgrep -of "^[^ ]*flocker up --name $to .*${FLOCKER_SOCKET%/*/*}/")"
+have_left() { [[ "$(node_of db) $(node_of web)" != *$to* ]] && answers 8081 && answers 8082; }
+check "both leave an agent that shuts down" soon 90 have_left
+unchanged "after a shutdown"
