@@ -158,7 +158,7 @@ impl Volume {
         match mirror::open(log, &newest).and_then(|entry| entry.sync_all()) {
             Err(error) if vanished(&error) => return Ok(()),
             synced => {
-                synced.map_err(|error| BackendError::io("sync", log.display(&newest), error))?
+                synced.map_err(|error| BackendError::io("sync", log.display(&newest), error))?;
             }
         }
         let path = self.path(FILE);
