@@ -38,6 +38,9 @@ impl Holds {
         self.by.remove(&hold);
         if hold == Hold::Lease {
             self.open = false;
+        } else if self.has(Hold::Lease) {
+            // The guard may have resumed it just before the snapshot stopped it again, and has to do so once more.
+            self.stops += 1;
         }
         self.by.is_empty()
     }
@@ -88,6 +91,19 @@ mod tests {
         let second = holds.to_resume().expect("still to be ended");
         assert!(second > first && !holds.are_none());
         holds.resumed(second);
+        assert!(holds.are_none() && holds.to_resume().is_none());
+    }
+
+    #[test]
+    fn a_snapshot_between_the_guards_resumption_and_its_answer_does_not_stop_it_for_good() {
+        let mut holds = Holds::in_doubt();
+        holds.add(Hold::Lease);
+        let resumed_by_guard = holds.to_resume().expect("it was found frozen");
+        holds.add(Hold::Snapshot);
+        assert!(!holds.lift(Hold::Snapshot), "the engine leaves it stopped");
+        holds.resumed(resumed_by_guard);
+        let again = holds.to_resume().expect("the guard has to resume it again");
+        holds.resumed(again);
         assert!(holds.are_none() && holds.to_resume().is_none());
     }
 

@@ -171,6 +171,8 @@ impl Engine for SimulatedEngine {
             if hold == Hold::Lease {
                 container.is_held_for_lease = false;
                 container.to_resume = None;
+            } else if container.is_held_for_lease {
+                hold_for_lease(container);
             }
             container.is_frozen &= container.is_held_for_lease;
         })
