@@ -57,7 +57,7 @@ pub(crate) fn of(node: usize) -> &'static FakeLayers {
     let create = || -> &'static FakeLayers {
         Box::leak(Box::new(FakeLayers::new(format!("docker-layers-{node}").into())))
     };
-    *locked(&LAYERS).entry(node).or_insert_with(create)
+    locked(&LAYERS).entry(node).or_insert_with(create)
 }
 
 fn file(container: &Container) -> PathBuf {

@@ -155,12 +155,13 @@ async fn maintain(cx: &Context) -> io::Result<()> {
                 }
             }
             for (image, step) in steps(&used, &stored, &in_docker) {
-                if !retries.contains_key(&image) {
-                    if let Some(pause) = Box::pin(execute(cx, &image, step)).await {
-                        retries.insert(image, cx.now() + pause);
-                    }
-                    stored = sweep(cx).await?;
+                if retries.contains_key(&image) {
+                    continue;
                 }
+                if let Some(pause) = Box::pin(execute(cx, &image, step)).await {
+                    retries.insert(image, cx.now() + pause);
+                }
+                stored = sweep(cx).await?;
             }
         }
         let has_changed = |_: &MapView| !Arc::ptr_eq(&view, &cx.map_view());

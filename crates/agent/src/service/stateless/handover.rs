@@ -294,7 +294,7 @@ impl Remainder {
         let outcome = loop {
             match self.send(cx).await {
                 Err(_) if cx.now() - began < DELIVERY_TIMEOUT => {
-                    tokio::time::sleep(RETRY * 10).await
+                    tokio::time::sleep(RETRY * 10).await;
                 }
                 outcome => break outcome,
             }
