@@ -13,6 +13,7 @@ x-server: &server
 services:
   db: {<<: *server, ports: ['8081:80'], volumes: ['data:/data']}
   web: {<<: *server, ports: ['8082:80']}
+  site: {<<: *server, expose: [80], x-flocker: {routes: ['http://site.example.com']}}
 volumes: {data: }
 YAML
 
@@ -37,6 +38,10 @@ for service in db web; do
     ln -s photo /app/link && mkdir -m 1730 /app/empty && rm /etc/group && rm -rf /home && mkdir /home'
 done
 remember
+
+setup inside site 'echo upload >/app/photo'
+check "a service with a route restarts" flocker service restart site
+equal "and keeps its files" upload "$(inside site 'cat /app/photo')"
 
 to=$(elsewhere)
 (while [ ! -e moved ]; do answers 8082 || echo failed; sleep 0.1; done >requests 2>&1) &

@@ -255,10 +255,7 @@ pub fn listen_within(view: &MapView, service: &ServiceSpec) -> Option<u32> {
 
 /// Containers with the same key are one container to Docker Compose: a restart does not change it.
 pub fn layer_key(view: &MapView, service: &ServiceSpec) -> String {
-    // Any other restart begins beside the old container, whose files must not come back later.
-    let is_in_place = service.volume.is_some() || service.options().setup().plain;
-    let restarts = if is_in_place { 0 } else { service.restarts };
-    let definition = revision(&ServiceSpec { restarts, ..service.clone() });
+    let definition = revision(&ServiceSpec { restarts: 0, ..service.clone() });
     format!("{definition:016x}{:016x}", spec_hash::revision(view, service))
 }
 

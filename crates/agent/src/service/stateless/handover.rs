@@ -60,6 +60,36 @@ fn definition(cx: &Context, service: ServiceId) -> Option<ServiceSpec> {
     view.service(&service).map(|listed| lifecycle::effective(&view, &listed.spec)).filter(applies)
 }
 
+/// Stops an outdated instance here whose data the next one is to have, as in a restart. Returns whether it did. An
+/// update has another layer key, and an instance without data serves until its successor is ready. The caller holds
+/// the service's layer lock.
+pub(super) async fn make_way(cx: &Context, service: &ServiceSpec) -> std::io::Result<bool> {
+    let wanted = stateless::definition(&cx.map_view(), service);
+    let mut outdated = instances(cx, service.id);
+    outdated.retain(|(_, own)| own.definition != wanted && !own.ends);
+    if outdated.is_empty() {
+        return Ok(false);
+    }
+    let mut predecessor = None;
+    let mut blank = Vec::new();
+    for layer in transfer::list(cx, service).await? {
+        let has_data = transfer::survey(&layer).await?.has_data;
+        match layer.instance {
+            Some(id) if has_data && outdated.iter().any(|(own, _)| *own == id) => {
+                predecessor = Some(id);
+            }
+            None if !has_data => blank.push(layer),
+            _ => {}
+        }
+    }
+    let Some(predecessor) = predecessor else { return Ok(false) };
+    // The next start could take one of these instead.
+    for layer in &blank {
+        transfer::discard(cx, service.id, layer).await;
+    }
+    stop(cx, service.id, predecessor).await
+}
+
 /// Gets the layer for an instance that is about to start, if a donor has one. Returns whether it may start. The
 /// caller holds the service's layer lock.
 pub(super) async fn fetch(

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
     ApiError, Availability, Destination, ErrorCode, MarkRequest, MoveRequest, Operations as _,
-    PlacementRequest,
+    PlacementRequest, ServiceRequest,
 };
 use crate::engine::fake::Operation;
 
@@ -24,11 +24,16 @@ const SHOP: &str = "services:
 volumes: {data: }";
 const WEB: &str = "services: {web: {image: web, expose: [1]}}";
 
-async fn cluster(file: &str) -> TestCluster {
+async fn idle_cluster() -> TestCluster {
     let cluster = TestCluster::with_containers(3).await;
     for node in &cluster.nodes {
         node.engine.keep_layers(node.directory.path().join("fake-layers"));
     }
+    cluster
+}
+
+async fn cluster(file: &str) -> TestCluster {
+    let cluster = idle_cluster().await;
     cluster.up(file).await;
     cluster.settle().await;
     cluster
@@ -120,6 +125,33 @@ async fn a_large_layer_arrives_with_what_changed_after_its_first_copy() {
 
     move_db(target).await.expect("moves");
     assert!(files_on(&cluster, "db", |it| it.cx.me == target.cx.me).await == ["", &large]);
+}
+
+#[tokio::test]
+async fn a_restart_keeps_the_files_of_a_service_that_otherwise_starts_first() {
+    for (deploy, count) in [("{}", 1), ("{replicas: 5}", 5), ("{mode: global}", 3)] {
+        let cluster = idle_cluster().await;
+        let routed = "image: web, expose: [1], x-flocker: {routes: ['http://a.example']}";
+        cluster.up(&format!("services: {{web: {{{routed}, deploy: {deploy}}}}}")).await;
+        let running = async || {
+            let all =
+                Vec::from_iter(roots(&cluster, "web").await.into_iter().map(|(_, root)| root));
+            (all.len() == count).then_some(all)
+        };
+        for root in eventually("they run", running).await {
+            fs::write(root.join("photo"), "photo").expect("writes");
+        }
+        let before = cluster.instances("web").await;
+
+        let request = ServiceRequest::Restart { service: name("web") };
+        cluster.nodes[0].api.service(request, mpsc::channel(64).0).await.expect("restarts");
+        for root in eventually("they run again", running).await {
+            assert_eq!(files(&root), ["photo"], "{deploy}");
+        }
+        for (node, new) in cluster.instances("web").await {
+            assert!(before.iter().all(|(on, old)| on.cx.me != node.cx.me || old.pid != new.pid));
+        }
+    }
 }
 
 #[tokio::test]

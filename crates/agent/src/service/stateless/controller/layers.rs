@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::context::capabilities::{Capability, lacks};
 use crate::context::error::StepError;
 use crate::context::placement::availability;
+use crate::service::local_data::transfer::LayerError;
 use crate::service::stateless::executor;
 use crate::service::stateless::handover::{self, Donor};
 use crate::state::stateless::{LocalInstance, OwnShare};
@@ -140,10 +141,12 @@ pub(super) async fn start_with_layer(
 ) -> Result<(), StepError> {
     let stateless = &cx.services.stateless;
     let lock = stateless.layer_lock(spec.id).lock_owned().await;
-    let fetched = if donors.is_empty() {
-        Ok(true)
-    } else {
-        Box::pin(handover::fetch(cx, spec, donors)).await
+    let made_way = Box::pin(handover::make_way(cx, spec)).await;
+    let has_predecessor = !donors.is_empty() || matches!(made_way, Ok(true));
+    let fetched = match made_way {
+        Err(error) => Err(LayerError::from(error).of_service(&spec.name)),
+        Ok(false) if has_predecessor => Box::pin(handover::fetch(cx, spec, donors)).await,
+        Ok(_) => Ok(true),
     };
     {
         let mut state = locked(&stateless.state);
@@ -157,7 +160,7 @@ pub(super) async fn start_with_layer(
         }
     }
     // A layer that has arrived is for this start and no other.
-    let _lock = (!donors.is_empty()).then_some(lock);
+    let _lock = has_predecessor.then_some(lock);
     executor::start(cx, id, spec.clone()).await.inspect_err(|error| {
         cx.services.update_failures.did_not_start(&cx.map_view(), spec, &error.to_string());
         stateless.note_idle_layer(spec.id, cx.now());
