@@ -129,8 +129,9 @@ async fn a_restore_of_a_volume_asks_although_the_project_has_another_name_now() 
     let good = back_up_point(&cluster).await;
     let old = cluster.nodes[0].volume("uploads").id;
     remove_project(&cluster).await;
-    // While it is in the trash, another project cannot have its name.
-    cluster.nodes[0].cx.map.edit([Edit::DeleteVolume(old)]).unwrap();
+    // A project keeps its volumes' names after `down`, so another would get `main-uploads`.
+    let gone = [Edit::DeleteVolume(old), Edit::DeleteProject(name("test"))];
+    cluster.nodes[0].cx.map.edit(gone).unwrap();
     cluster.converge().await;
     cluster.try_up_as("main", SHOP, |_| {}).await.unwrap();
     cluster.settle().await;
