@@ -131,6 +131,7 @@ pub(crate) const QUIET: &[Operation] = &[
     operation("address add", crate::checks::floating::ADD),
     operation("address rm", "address rm 192.0.2.100").after(&["address add"]),
     operation("secret set", "secret set key --file files/imported"),
+    operation("secret emptying", "secret set key --empty").after(&["secret set"]),
     operation("secret rm", "secret rm key").after(&["secret set"]),
     operation("token revoke", "token revoke TOKEN"),
     operation("api-token create", "api-token create ci"),

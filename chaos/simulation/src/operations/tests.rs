@@ -26,6 +26,7 @@ placement rebalance: rebalance; placement set-mode: rebalance; plan: Flocker 1 f
 projects/down: down; promotions: volume promote; promotions/empty: volume promote;
 replacements: service replace; revisions: rollback;
 rollbacks: rollback; routes add: route add; routes remove: route rm; secrets list: secret ls; secrets set: secret set;
+secrets clear: secret set key --empty;
 secrets remove: secret rm; services show: service show; services restart: service restart; services stop: service stop;
 services start: service start; services scale: service scale; services stats: service stats; services await: deploy;
 services/{name}: service rm; sessions: run; tokens: token create; tokens/revoke: token revoke;
