@@ -300,11 +300,15 @@ async fn receive(cx: &Arc<Context>, stream: &mut DataStream) -> Result<(), Layer
     if cx.map_view().service(&header.service).is_none_or(|it| it.spec.volume.is_none()) {
         cx.services.stateless.note_idle_layer(header.service, cx.now());
     }
-    let answered = answer(stream, Ok(())).await;
-    if let Some(_lock) = restart {
-        Box::pin(handover::restart_with(cx, header.service, &layer)).await;
+    if let Some(lock) = restart {
+        // This task ends with the sender's connection, which would leave the instance half stopped.
+        let cx = Arc::clone(cx);
+        cx.tasks.clone().spawn(async move {
+            Box::pin(handover::restart_with(&cx, header.service, &layer)).await;
+            drop(lock);
+        });
     }
-    answered
+    answer(stream, Ok(())).await
 }
 
 async fn stage(cx: &Context, header: &Header) -> io::Result<Staged> {

@@ -220,6 +220,32 @@ async fn an_instance_without_files_serves_until_it_is_replaced_and_its_last_writ
 }
 
 #[tokio::test]
+async fn last_writes_are_merged_although_their_senders_connection_ends() {
+    let cluster = cluster(WEB).await;
+    let (source, old_root) = roots(&cluster, "web").await.pop().expect("it runs");
+    let others = || cluster.nodes.iter().filter(|node| node.cx.me != source.cx.me);
+    others().for_each(|node| node.engine.set_starting(true));
+    let meanwhile = async {
+        let both = eventually("the successor runs beside it", async || {
+            Some(roots(&cluster, "web").await).filter(|all| all.len() == 2)
+        });
+        let (target, new_root) =
+            both.await.into_iter().find(|(_, root)| *root != old_root).expect("a successor");
+        fs::write(old_root.join("old"), "old").expect("writes");
+        fs::write(new_root.join("new"), "new").expect("writes");
+        others().for_each(|node| node.engine.set_starting(false));
+        let layers = target.cx.engine.layers().expect("it has layers");
+        eventually("they have arrived", async || layers.services_with_idle().pop_first()).await;
+        target.stop_task("data port");
+    };
+    tokio::join!(mark(source, Availability::Drained), meanwhile).0.expect("drains");
+    eventually("one instance has both files", async || {
+        (files_on(&cluster, "web", |_| true).await == ["new", "old"]).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_files_of_stopped_services_leave_a_drained_node() {
     let cluster = cluster(SHOP).await;
     let source = write(&cluster, "db", "rows").await;
