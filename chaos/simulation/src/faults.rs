@@ -15,7 +15,6 @@ pub(crate) mod lasting;
 use crate::cluster::machines;
 use crate::effects::{Effect, Effects};
 use crate::history::{Outcome, history};
-use crate::machine::containers::KILLED;
 use crate::machine::{Machine, Shortage};
 use crate::random::{chance, pick, seconds, try_pick};
 
@@ -126,7 +125,7 @@ pub(crate) const ALL: [Fault; 18] = [
     mishap("container crash", |machine| {
         let mut containers = machine.containers();
         if let Some(id) = try_pick(containers.running.keys().copied()) {
-            containers.end(id, KILLED);
+            containers.crash(id);
         }
         Box::new(|| ())
     }),

@@ -38,6 +38,10 @@ pub(crate) fn on_end_by_agent(last: usize) {
     locked(&NOTES).ended_by_agent.insert(last);
 }
 
+pub(crate) fn on_crash(last: usize) {
+    locked(&NOTES).ended_by_agent.remove(&last);
+}
+
 /// Saving and replicating together lose no more than the limit.
 pub(super) fn verify_failover(history: &mut History, loss: Loss) {
     let loaded = locked(&NOTES).loaded.get(&loss.next).copied().flatten();

@@ -261,6 +261,15 @@ impl Containers {
         self.docker_stops.send_if_modified(|stops| stops.remove(&group.service));
     }
 
+    /// Kills a container from outside. If the agent was stopping it, the agent is not to blame for its memory.
+    pub(crate) fn crash(&mut self, service: ServiceId) {
+        let last_write = self.running.get(&service).and_then(|container| container.last_write);
+        self.end(service, KILLED);
+        if let Some(last) = last_write {
+            checks::memory::on_crash(last);
+        }
+    }
+
     pub(crate) fn end(&mut self, service: ServiceId, how: Ended) {
         let Some(container) = self.running.remove(&service) else { return };
         if !container.is_stopping {
