@@ -1,4 +1,4 @@
-//! A container does not run a moment longer than its lease, though its agent is killed or stands still: on
+//! A container has no effect a moment longer than its lease, though its agent is killed or stands still: on
 //! machines with a Docker each where the second version of control groups is the only one. Needs root,
 //! docker.io, btrfs-progs and iproute2.
 
@@ -19,12 +19,12 @@ const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// Answers, and notes a hundred times a second that it runs: by the clock that all machines share, and where
-/// nothing is replicated.
+/// nothing is replicated. After the time, each beat has the lines of its routing table, the heading included.
 const MANIFEST: &str = "
 services:
   beat:
     image: busybox:debian
-    command: [sh, -c, 'cat /proc/uptime >> /dev/shm/beats; httpd -p 80 -h /data; while :; do cat /proc/uptime >> /dev/shm/beats; usleep 10000; done']
+    command: [sh, -c, 'beat() { echo $$(cat /proc/uptime) $$(wc -l </proc/net/route) >> /dev/shm/beats; }; beat; httpd -p 80 -h /data; while :; do beat; usleep 10000; done']
     expose: [80]
     volumes: ['beat:/data']
 volumes:
@@ -66,12 +66,14 @@ async fn outlived(fleet: &mut Fleet, master: usize, signal: Signal) -> Result<u6
     let next = Running::find(fleet, next)?;
     let first = loop {
         if let Some(first) = next.beats()?.first() {
-            break *first;
+            break first.at;
         }
         ensure!(since(at) < millis(WITHIN), "the next never ran");
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
     let last = former.beats()?.pop().context("it never ran")?;
+    ensure!(last.has_routes, "its routes are not seen");
+    let last = last.at;
     ensure!(last <= first, "one ran until {last}, the next from {first} on, in 1/100 s");
     ensure!(former.is_frozen(), "nobody stopped it");
     let took = since(at);
@@ -89,8 +91,16 @@ async fn outlived(fleet: &mut Fleet, master: usize, signal: Signal) -> Result<u6
         ensure!(since(began) < millis(WITHIN), "the agent is back, and its container still there");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    ensure!(former.beats()?.last() == Some(&last), "it ran when it was ended");
+    // It may run until it has exited, to save what it holds in memory.
+    let has_reach = former.beats()?.iter().any(|beat| beat.at > first && beat.has_routes);
+    ensure!(!has_reach, "it had a network when it was ended");
     Ok(took)
+}
+
+struct Beat {
+    /// In 1/100 s since the boot.
+    at: u64,
+    has_routes: bool,
 }
 
 /// A container that runs, and what is left of it afterwards.
@@ -116,16 +126,18 @@ impl Running {
         Ok(Self { process, group, beats })
     }
 
-    /// Every time at which it ran, in 1/100 s since the boot, though it is gone by now.
-    fn beats(&self) -> Result<Vec<u64>> {
+    /// Every time at which it ran, though it is gone by now.
+    fn beats(&self) -> Result<Vec<Beat>> {
         let length = usize::try_from(self.beats.metadata()?.len())?;
         let mut text = vec![0; length];
         self.beats.read_exact_at(&mut text, 0).context("cannot read its beats")?;
         let text = String::from_utf8(text)?;
         let whole = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-        let time =
-            |line: &str| Ok(line.split(' ').next().context("no time")?.replace('.', "").parse()?);
-        whole.map(time).collect()
+        let beat = |line: &str| {
+            let at = line.split(' ').next().context("no time")?.replace('.', "").parse()?;
+            Ok(Beat { at, has_routes: !line.ends_with(" 1\n") })
+        };
+        whole.map(beat).collect()
     }
 
     fn is_frozen(&self) -> bool {
