@@ -1,6 +1,5 @@
-//! A container has no effect a moment longer than its lease, though its agent is killed or stands still: on
-//! machines with a Docker each where the second version of control groups is the only one. Needs root,
-//! docker.io, btrfs-progs and iproute2.
+//! A container is frozen before its lease ends, even if its agent is killed or paused, and never has a network
+//! again. Each host has its own Docker, and only cgroup v2. Needs root, docker.io, btrfs-progs and iproute2.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
