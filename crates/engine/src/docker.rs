@@ -27,6 +27,7 @@ pub mod inventory;
 mod layers;
 pub mod registry;
 mod selinux;
+pub mod storage_driver;
 pub mod upload;
 
 pub use selinux::uses_selinux;

@@ -152,10 +152,12 @@ async fn ask(session: &Session, program: &str) -> Result<Vec<Finding>, ApiError>
     Ok(report.body.sections.into_iter().flat_map(|section| section.findings).collect())
 }
 
-/// Fails if this `flocker` program could not give the machine's containers a network.
-pub(super) async fn require_network(session: &Session, program: &str) -> Result<(), ApiError> {
-    let mut findings = ask(session, program).await?.into_iter();
-    match findings.find(|finding| finding.check == "network" && finding.level == Level::Problem) {
+/// Fails if this `flocker` program could not run the machine's containers.
+pub(super) async fn require_containers(session: &Session, program: &str) -> Result<(), ApiError> {
+    let is_obstacle = |finding: &Finding| {
+        finding.level == Level::Problem && ["docker", "network"].contains(&finding.check.as_str())
+    };
+    match ask(session, program).await?.into_iter().find(is_obstacle) {
         Some(Finding { text, fix, .. }) => {
             Err(ApiError::new(ErrorCode::Degraded, text).hint(fix.unwrap_or_default()))
         }

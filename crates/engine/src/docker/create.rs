@@ -21,7 +21,7 @@ use super::attachment::{self, Attachment};
 use super::shim::Order;
 use super::{
     DEFAULT_INSPECTION, init_stub, label, mounts, naming, network, no_docker, selinux, settings,
-    standby, words,
+    standby, storage_driver, words,
 };
 use crate::Container;
 use crate::group::Stat;
@@ -81,6 +81,8 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
     // Requests may be held meanwhile: nothing waits for what it does not need.
     let info = async { client.info().await.map_err(|error| no_docker(&order.socket, &error)) };
     let (info, image) = tokio::try_join!(info, image(client, &container.spec.image))?;
+    let driver = info.driver.as_deref().map_or(Ok(()), storage_driver::check);
+    driver.map_err(|error| format!("{error}: {}", storage_driver::Unsupported::FIX))?;
     let slices = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
     let has_selinux = selinux::is_enabled(&info);
     if has_selinux && order.gate.is_some() && !mounts::of_volume(container).is_empty() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use flocker_api::{ApiError, Liveness, NodeStatus, ProblemKind, Severity, StatusReport};
+use flocker_engine::docker::storage_driver::{self, Unsupported};
 use serde::{Deserialize, Serialize};
 
 use super::firewall;
@@ -84,6 +85,9 @@ pub(super) fn of_machine(facts: &Facts) -> Vec<Finding> {
             "install Docker if it is missing, and see: systemctl status docker",
         ),
     });
+    if let Some(Err(error)) = facts.storage_driver.as_deref().map(storage_driver::check) {
+        found.push(problem("docker", error.to_string(), Unsupported::FIX));
+    }
     found.extend(facts.restic.as_ref().map(|version| match version {
         Ok(version) => ok("restic", format!("version {version} can make backups")),
         Err(why) => problem(
@@ -215,6 +219,7 @@ mod tests {
             agent: Ok(name.clone()),
             enabled: Some(true),
             docker: Ok(()),
+            storage_driver: Some("overlayfs".into()),
             restic: Some(Ok("0.18.1".into())),
             selinux: false,
             synchronised: Some(true),
@@ -237,6 +242,7 @@ mod tests {
             (Facts { agent: Err(ApiError::internal("x")), ..healthy() }, Some("start flocker")),
             (Facts { enabled: Some(false), ..healthy() }, Some("enable flocker")),
             (Facts { docker: Err("x".into()), ..healthy() }, Some("install Docker")),
+            (Facts { storage_driver: Some("zfs".into()), ..healthy() }, Some("overlay2")),
             (Facts { restic: Some(Err("x".into())), ..healthy() }, Some("install restic")),
             (Facts { synchronised: Some(false), ..healthy() }, Some("set-ntp")),
             (Facts { mtu: healthy().mtu.map(|it| (1200, it.1)), ..healthy() }, Some("mtu 1280")),

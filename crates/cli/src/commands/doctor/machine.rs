@@ -10,7 +10,7 @@ use flocker_api::{ApiError, Status};
 use flocker_base::Name;
 #[cfg(target_os = "linux")]
 use flocker_engine::docker::outgoing;
-use flocker_engine::docker::uses_selinux;
+use flocker_engine::docker::{storage_driver, uses_selinux};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -33,6 +33,8 @@ pub(super) struct Facts {
     /// Whether systemd stops the agent when the OOM killer takes one of its children.
     pub(super) stops_on_oom: bool,
     pub(super) docker: Result<(), String>,
+    /// Docker's storage driver, unless the node is a witness.
+    pub(super) storage_driver: Option<String>,
     /// The version of restic, if the cluster makes backups or the machine has a recent one.
     pub(super) restic: Option<Result<String, String>>,
     /// Whether Docker confines containers with SELinux.
@@ -59,13 +61,14 @@ pub(super) async fn inspect(
     let own = nodes.iter().find(|node| node.is_self);
     let peers = nodes.iter().filter(|node| !node.is_self);
     let socket = config_file::docker_socket();
-    let (enabled, synchronised, oom_policy, firewall, docker, selinux) = tokio::join!(
+    let (enabled, synchronised, oom_policy, firewall, docker, selinux, driver) = tokio::join!(
         output(&["systemctl", "is-enabled", "flocker"]),
         output(&["timedatectl", "show", "--value", "--property", "NTPSynchronized"]),
         output(&["systemctl", "show", "--value", "--property", "OOMPolicy", "flocker"]),
         read_firewall(),
         timeout(TIMEOUT, ping_docker(&socket)),
         Box::pin(timeout(TIMEOUT, uses_selinux(&socket))),
+        Box::pin(timeout(TIMEOUT, storage_driver::name(&socket))),
     );
     let restic = flocker_restic::installed().await.map(|(_, version)| version.to_string());
     let needs_restic = has_backups && own.is_some_and(|node| !node.witness);
@@ -79,6 +82,7 @@ pub(super) async fn inspect(
         enabled,
         stops_on_oom: enabled == Some(true) && matches!(oom_policy.as_deref(), Ok("stop" | "kill")),
         docker: docker.unwrap_or_else(|_elapsed| Err("Docker is not responding".to_owned())),
+        storage_driver: driver.ok().flatten().filter(|_| own.is_none_or(|node| !node.witness)),
         restic: Some(restic).filter(|found| found.is_ok() || needs_restic),
         selinux: selinux.unwrap_or(false),
         synchronised: synchronised.ok().map(|answer| answer == "yes"),

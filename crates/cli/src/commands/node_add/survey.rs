@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 
 use flocker_api::{ApiError, ErrorCode};
+use flocker_engine::docker::storage_driver::{self, Unsupported};
 
 use super::install::CONFIG_HEADER;
 use super::packages::{MODULES, PROGRAMS};
@@ -25,6 +26,7 @@ echo "version=$(/usr/bin/flocker --version 2>/dev/null)"
 [ -S "$2" ] && echo docker=yes
 [ -r /etc/os-release ] && (. /etc/os-release; echo "distribution=$ID $ID_LIKE")
 PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
+echo "storage-driver=$(timeout 20 docker -H "unix://$2" info --format "{{.Driver}}" 2>/dev/null)"
 for program in dockerd iptables mkfs.btrfs restic; do
   command -v $program >/dev/null && echo $program=yes
 done
@@ -95,6 +97,10 @@ impl Survey {
             let hint = "move that file away, and pass the options after '--'";
             return refuse(&format!("{file} has settings that would be overridden"), hint);
         }
+        let driver = self.get("storage-driver").filter(|_| self.get("witness") != Some("true"));
+        if let Some(Err(error)) = driver.map(storage_driver::check) {
+            return refuse(&error.to_string(), Unsupported::FIX);
+        }
         let own = concat!("flocker ", env!("CARGO_PKG_VERSION"));
         match self.get("version").filter(|_| !has_binary) {
             None => Ok(true),
@@ -148,6 +154,8 @@ mod tests {
     #[test]
     fn a_binary_is_installed_unless_this_version_is_there() {
         assert_eq!(plan("", false), Ok(true));
+        assert_eq!(plan("storage-driver=overlay2", false), Ok(true));
+        assert_eq!(plan("storage-driver=zfs\nwitness=true", false), Ok(true));
         assert_eq!(plan(concat!("version=flocker ", env!("CARGO_PKG_VERSION")), false), Ok(false));
         assert_eq!(plan("version=flocker 0.1.0\narch=m68k", true), Ok(true));
         assert_eq!(
@@ -163,6 +171,7 @@ mod tests {
             ("state=yes", "state of a node"),
             ("config=/etc/default/flocker", "/etc/default/flocker has settings"),
             ("version=flocker 0.1.0", "it has flocker 0.1.0"),
+            ("storage-driver=btrfs", "storage driver is btrfs"),
             ("system=FreeBSD", "Linux with systemd"),
         ] {
             assert!(plan(more, false).expect_err(more).contains(part), "{more}");

@@ -119,7 +119,7 @@ impl Machine {
             let text = format!("the binary is release {version}, and the node runs {running}");
             return Err(ApiError::new(ErrorCode::Usage, text).hint("downgrades are not supported"));
         }
-        doctor::require_network(&self.session, STAGED).await?;
+        doctor::require_containers(&self.session, STAGED).await?;
         Ok(version)
     }
 

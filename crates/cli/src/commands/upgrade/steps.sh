@@ -30,6 +30,7 @@ survey() {
   if driver=$(timeout 20 docker -H "unix://$socket" info --format "{{.LoggingDriver}}") &&
     networks=$(timeout 20 docker -H "unix://$socket" ps --format "{{.Networks}}"); then
     echo "log-driver=$driver"
+    echo "storage-driver=$(timeout 20 docker -H "unix://$socket" info --format "{{.Driver}}")"
     if grep -qs max-size /etc/docker/daemon.json; then echo log-limit=yes; fi
     echo "$networks" | tr , "\n" | sort -u | sed "s,.*,network/&=yes,"
   else

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use flocker_engine::docker::storage_driver;
+
 use super::{Container, Facts};
 
 pub(super) struct Change {
@@ -120,7 +122,17 @@ const OF_0_5: [Change; 6] = [
     },
 ];
 
-const OF_0_6: [Change; 4] = [
+const OF_0_6: [Change; 5] = [
+    Change {
+        name: "storage-driver",
+        advice: "These nodes can run no container until Docker uses overlay2 there. \
+            Drain each, change its driver, and upgrade it.",
+        affects: |facts| {
+            facts.nodes(|node| {
+                node.get("storage-driver").is_some_and(|it| storage_driver::check(it).is_err())
+            })
+        },
+    },
     Change {
         name: "host-paths",
         advice: "These services mount paths of their node. They will run only where a read-only path \
