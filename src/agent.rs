@@ -46,6 +46,7 @@ use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 use flocker_moves::migration::{self, evacuate};
 use flocker_protocol::config::{ApiListener, UpOptions};
+pub use flocker_proxy::{Destination, RouteLookup};
 use flocker_replicate::btrfs::Pool;
 pub use flocker_restic::{BackupCall, BackupStore};
 use flocker_tasks::supervisor::{BackOff, Supervisor};
@@ -267,6 +268,9 @@ impl Agent {
         }
         if platform.engine.is_none() {
             network::start(&supervisor, &cx, is_alone(&state_dir, options)).await;
+        }
+        if let Some(lookup) = &platform.route_lookup {
+            lookup.get_or_init(|| cx.proxy.route_lookup());
         }
         rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, site, missing, .. } = storage;

@@ -1,7 +1,7 @@
 //! The parts of a machine that a simulation replaces.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flocker_agent::node::program::ProgramRunner;
 use flocker_agent::service::deadlines::OpenEngine;
@@ -9,6 +9,7 @@ use flocker_base::{Clock, SystemClock};
 use flocker_floating::interfaces::Interfaces;
 use flocker_gossip::map::free_space::Disk;
 use flocker_gossip::membership::View;
+use flocker_proxy::RouteLookup;
 use flocker_replicate::Backend;
 use flocker_restic::BackupStore;
 use tokio::sync::watch;
@@ -31,6 +32,8 @@ pub struct Platform {
     pub programs: Option<Arc<dyn ProgramRunner>>,
     /// Replaces the network interfaces that floating addresses are put on.
     pub interfaces: Option<Arc<dyn Interfaces>>,
+    /// Gets a view of the proxy's routes, for a simulation that has no TCP.
+    pub route_lookup: Option<Arc<OnceLock<RouteLookup>>>,
     /// The directory in which the agent looks for services' host paths.
     pub(crate) host_root: PathBuf,
     /// Stops the agent as SIGTERM does.
@@ -61,6 +64,7 @@ impl Default for Platform {
             backup_store: None,
             programs: None,
             interfaces: None,
+            route_lookup: None,
             host_root: "/".into(),
             shutdown: CancellationToken::new(),
             #[cfg(test)]

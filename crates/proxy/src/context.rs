@@ -40,6 +40,7 @@ use crate::service::stats::{Counts, RouteStats};
 use crate::upstream::dial::Dial;
 use crate::upstream::pool::{Pool, PoolContext, Route, Target};
 
+pub(crate) mod lookup;
 mod passwords;
 pub(crate) mod sites;
 

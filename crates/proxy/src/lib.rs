@@ -68,6 +68,7 @@ cfg_if::cfg_if! {
         mod upstream;
 
         pub use codec::ssh::key::{SshKey, SshKeyError};
+        pub use context::lookup::{Destination, RouteLookup};
         pub use io::stream::Stream;
         pub use proxy::{Discontinuity, Proxy};
         pub use routing::certificate::{Certificate, CertificateError, MAX_PEM_BYTES};

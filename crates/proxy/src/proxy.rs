@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::ProxyConfig;
 use crate::context::Shared;
+use crate::context::lookup::RouteLookup;
 use crate::io::stream::Stream;
 use crate::listener::{self, PortKind};
 use crate::protocol;
@@ -71,6 +72,12 @@ impl Proxy {
     /// route for `/`, unless one of these is. A service with an access rule is no [`DefaultRoute`].
     pub fn set_routes_with(&self, routes: &RouteTable, http_routes: &[HttpRoute]) {
         self.shared.set_routes(routes, http_routes);
+    }
+
+    /// A view of the routes, which follows their changes.
+    #[must_use]
+    pub fn route_lookup(&self) -> RouteLookup {
+        RouteLookup(Arc::downgrade(&self.shared))
     }
 
     /// Serves public connections until `shutdown`; then lets those in flight finish for
