@@ -67,6 +67,20 @@ pub struct CloneSource {
     /// A time or age that selects a snapshot of each volume. Defaults to the newest snapshot.
     #[serde(default)]
     pub at: Option<String>,
+    /// Let a new clone reach other projects and the outside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_network: bool,
+    /// Let a new clone run its scheduled jobs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_schedules: bool,
+}
+
+impl CloneSource {
+    /// The source of an isolated clone.
+    #[must_use]
+    pub const fn new(project: Name, at: Option<String>) -> Self {
+        Self { project, at, allow_network: false, allow_schedules: false }
+    }
 }
 
 /// The reply to a [`ProjectRequest`].
@@ -122,4 +136,8 @@ pub struct DownRequest {
     /// Also move its volumes to the trash.
     #[serde(default)]
     pub volumes: bool,
+    /// Remove everything of the project: also bind mounts' data, secrets, releases and its record. It is no
+    /// error if there is no such project.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
 }

@@ -245,7 +245,11 @@ mod tests {
         let found = snapshot(&master.cx, &target).await.unwrap();
         assert!(with_tree(&master.cx, &found, |tree| tree.look(b"row")).await.unwrap().is_some());
 
-        other.api.down(DownRequest { project: name("test"), volumes: false }).await.unwrap();
+        other
+            .api
+            .down(DownRequest { project: name("test"), volumes: false, purge: false })
+            .await
+            .unwrap();
         assert!(ask(Call::Remove, "test_data").await.unwrap().err.contains("project test"));
         let direct = volumes::answer(&other.cx, Call::Remove, request("data")).await;
         assert!(direct.err.contains("project test"), "{direct:?}");

@@ -126,7 +126,8 @@ async fn errors_for_unknown_names() {
     text += &section("show the node node-9", &refusal(node, shown));
     let listed = api.history(name("shpo")).await;
     text += &section("history of the project shpo", &refusal(node, listed));
-    let removed = api.down(DownRequest { project: name("shpo"), volumes: false }).await;
+    let removed =
+        api.down(DownRequest { project: name("shpo"), volumes: false, purge: false }).await;
     text += &section("remove the project shpo", &refusal(node, removed));
     assert_output("errors-unknown-names", &text);
 }

@@ -440,8 +440,11 @@ impl Sequence<'_> {
             (self.service(project, service).await, self.cluster.nodes[0].api.clone());
         match self.random.random_range(0..7) {
             choice @ (0 | 1) => {
-                let request =
-                    DownRequest { project: name(PROJECTS[project]), volumes: choice == 1 };
+                let request = DownRequest {
+                    project: name(PROJECTS[project]),
+                    volumes: choice == 1,
+                    purge: false,
+                };
                 let reply = api.down(request).await.expect("removes the project");
                 let model = &mut self.models[project];
                 model.running.clear();

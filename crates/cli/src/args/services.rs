@@ -13,7 +13,7 @@ use crate::names::{Spelled, normalize};
 
 fn clone_source(text: &str) -> Result<flocker_api::CloneSource, String> {
     let (project, at) = text.split_once('@').map_or((text, None), |(it, at)| (it, Some(at)));
-    Ok(flocker_api::CloneSource { project: normalize(project)?, at: at.map(str::to_owned) })
+    Ok(flocker_api::CloneSource::new(normalize(project)?, at.map(str::to_owned)))
 }
 
 #[derive(Debug, Default, Args)]

@@ -56,7 +56,7 @@ async fn down(context: &Context, args: &Down) -> Result<(), Ended> {
         confirm(context, "Remove all services, and move their volumes to the trash?")?;
     }
     let (client, request) =
-        (context.client(CHANGING), DownRequest { project, volumes: args.volumes });
+        (context.client(CHANGING), DownRequest { project, volumes: args.volumes, purge: false });
     let reply = unless_interrupted(client.down(&request), MAY_GO_ON).await?;
     show_changes(context, reply)
 }

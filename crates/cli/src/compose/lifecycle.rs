@@ -243,7 +243,7 @@ async fn down(project: &Project<'_>, args: &Down) -> Result<(), Ended> {
     project.stop(&chosen, args.stop.timeout).await?;
     let staying = project.names(|own| !chosen.contains(&own.name));
     if named.is_empty() && staying.is_empty() && project.is_known {
-        let request = DownRequest { project: project.name.clone(), volumes };
+        let request = DownRequest { project: project.name.clone(), volumes, purge: false };
         let reply = unless_interrupted(context.client(CHANGING).down(&request), MAY_GO_ON).await?;
         reply.warnings.iter().for_each(|warning| warn(warning));
     } else {

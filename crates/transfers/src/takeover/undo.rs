@@ -88,7 +88,7 @@ impl Coordinator {
             view.services_with(volume).any(|service| service.spec.options().writes_outside())
         };
         let pinned: Vec<_> = volumes.filter(|volume| has_writer(&view, *volume)).collect();
-        let down = DownRequest { project: project.clone(), volumes: false };
+        let down = DownRequest { project: project.clone(), volumes: false, purge: false };
         let removed = project_removal::down_in(&self.cx, operation, down).await;
         for volume in pinned {
             if has_writer(&self.cx.map_view(), volume) {

@@ -44,7 +44,7 @@ pub(crate) async fn run(
     if let Change::Remove { volumes } = change {
         let command = format!("flocker compose -p {project} rm");
         let op = operation::begin(cx, subject, Kind::Deploy, command).await?;
-        let request = DownRequest { project, volumes };
+        let request = DownRequest { project, volumes, purge: false };
         let result = Box::pin(project_removal::remove_in(cx, &op, request, Some(names))).await;
         return Ok(op.end(result).await?.warnings);
     }

@@ -81,7 +81,7 @@ async fn each_forbidden_key_is_refused_until_its_grant_is_given() {
     let private = "services: {web: {image: flocker.invalid/other/a}}";
     cases.push((of_file(private), "services.web.image", "image=flocker.invalid/other/a"));
     let mut clone = of_file("services: {web: {image: app}}");
-    clone.clone_from = Some(flocker_api::CloneSource { project: name("other"), at: None });
+    clone.clone_from = Some(flocker_api::CloneSource::new(name("other"), None));
     cases.push((clone, "--clone-from", "clone=other"));
     for (request, key, grant) in cases {
         println!("{key} {grant}");

@@ -57,7 +57,7 @@ async fn a_copy_stays_isolated_through_deployments_rollbacks_and_down() {
     assert!(refusal.unwrap_err().message.contains("db cannot be isolated"));
 
     for volumes in [false, true] {
-        node.api.down(DownRequest { project: name("test"), volumes }).await.unwrap();
+        node.api.down(DownRequest { project: name("test"), volumes, purge: false }).await.unwrap();
         cluster.up(APP).await;
         cluster.settle().await;
         assert_eq!(starts_isolated(&cluster, "db"), !volumes);
@@ -69,7 +69,11 @@ async fn a_copy_without_volumes_stays_isolated_through_down() {
     let cluster = TestCluster::with_containers(1).await;
     let file = "services: {web: {image: web}}";
     deploy_isolated(&cluster, file).await.unwrap();
-    cluster.nodes[0].api.down(DownRequest { project: name("test"), volumes: false }).await.unwrap();
+    cluster.nodes[0]
+        .api
+        .down(DownRequest { project: name("test"), volumes: false, purge: false })
+        .await
+        .unwrap();
     cluster.up(file).await;
     assert!(starts_isolated(&cluster, "web"));
 }
@@ -97,7 +101,11 @@ async fn lifting_the_network_restarts_the_containers_and_does_not_free_a_later_c
     assert_eq!(Mark::of(saved.options()).unwrap().restrictions, SCHEDULES);
 
     assert_eq!(deploy_isolated(&cluster, APP).await.unwrap_err().code, ErrorCode::Usage);
-    cluster.nodes[0].api.down(DownRequest { project: name("test"), volumes: false }).await.unwrap();
+    cluster.nodes[0]
+        .api
+        .down(DownRequest { project: name("test"), volumes: false, purge: false })
+        .await
+        .unwrap();
     deploy_isolated(&cluster, APP).await.unwrap();
     assert!(starts_isolated(&cluster, "db"));
 }

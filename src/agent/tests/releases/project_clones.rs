@@ -17,7 +17,7 @@ async fn a_clone_starts_on_the_data_of_its_source_and_can_be_made_again() {
     cluster.up(FILE).await;
     let (node, _) = cluster.running("db").await;
     let clone = async |at: Option<&str>| {
-        let source = CloneSource { project: name("test"), at: at.map(str::to_owned) };
+        let source = CloneSource::new(name("test"), at.map(str::to_owned));
         cluster.try_up_as("copy", FILE, |it| it.clone_from = Some(source)).await
     };
     for content in ["first", "second"] {
@@ -30,7 +30,7 @@ async fn a_clone_starts_on_the_data_of_its_source_and_can_be_made_again() {
         assert_eq!(node.read(copy, "file"), content);
         node.write(copy, "file", "changed");
         assert_eq!(node.read(node.volume("data").id, "file"), content);
-        let down = DownRequest { project: name("copy"), volumes: true };
+        let down = DownRequest { project: name("copy"), volumes: true, purge: false };
         node.api.down(down).await.expect("removes the clone");
     }
     let points = restore_points::all(&node.cx.map_view(), &name("test"));

@@ -136,7 +136,7 @@ async fn down_with_volumes_keeps_the_data_of_bind_mounts() {
         let cluster = deployed(1, &text).await;
         cluster.touch("app", "/data", "today");
         cluster.touch(user, "/cache", "stale");
-        let request = DownRequest { project: name("test"), volumes: true };
+        let request = DownRequest { project: name("test"), volumes: true, purge: false };
         let reply = cluster.nodes[0].api.down(request).await.expect("removes the project");
         assert!(reply.warnings[..].join("\n").contains("the data of ./data is kept"), "{reply:?}");
         up(&cluster, &text).await;
@@ -304,7 +304,7 @@ async fn another_application_does_not_get_a_projects_data_unless_it_is_adopted()
         if is_down {
             cluster.nodes[0]
                 .api
-                .down(DownRequest { project: name("test"), volumes: false })
+                .down(DownRequest { project: name("test"), volumes: false, purge: false })
                 .await
                 .expect("removes it");
         }
@@ -442,7 +442,7 @@ async fn a_project_of_release_0_3_keeps_its_container_names_until_it_is_down() {
     write(&node.cx, &record, Some(&old)).await.unwrap();
     node.cx.until_map(|view| !projects::has_compose_names(view, &project)).await;
     assert!(!is_named_after("second").await);
-    node.api.down(DownRequest { project, volumes: false }).await.unwrap();
+    node.api.down(DownRequest { project, volumes: false, purge: false }).await.unwrap();
     assert!(is_named_after("second").await);
 }
 

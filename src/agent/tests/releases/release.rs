@@ -101,7 +101,7 @@ async fn wait(node: &TestNode, service: &str) -> Result<String, ApiError> {
 }
 
 async fn down(node: &TestNode, volumes: bool) {
-    node.api.down(DownRequest { project: name("test"), volumes }).await.unwrap();
+    node.api.down(DownRequest { project: name("test"), volumes, purge: false }).await.unwrap();
 }
 
 async fn apply_verb(node: &TestNode, verb: Verb) -> Vec<Name> {
@@ -602,7 +602,10 @@ async fn down_does_not_give_a_contested_volume_to_the_other_project() {
 
     down(node, false).await;
     assert_eq!(versions(node), "db=second");
-    node.api.down(DownRequest { project: name("other"), volumes: true }).await.unwrap();
+    node.api
+        .down(DownRequest { project: name("other"), volumes: true, purge: false })
+        .await
+        .unwrap();
     assert_eq!(node.volume("data").policy.trash, None);
     deploy(node, "first", &["db"]).await;
     cluster.running("db").await;

@@ -207,7 +207,10 @@ async fn the_last_release_is_the_last_one_whatever_it_has_changed() {
     assert_eq!(cluster.files("db", "/data"), ["february"], "the data follows the code");
     assert_eq!(roll_back(node, to(None)).await.unwrap_err().code, ErrorCode::NotFound);
     deploy(&cluster, "4", &["db:data"]).await;
-    node.api.down(DownRequest { project: name("test"), volumes: false }).await.unwrap();
+    node.api
+        .down(DownRequest { project: name("test"), volumes: false, purge: false })
+        .await
+        .unwrap();
     assert_eq!(roll_back(node, to(None)).await.unwrap_err().code, ErrorCode::NotFound);
 }
 
@@ -227,7 +230,7 @@ async fn volumes_that_were_added_since_keep_their_data_and_are_empty_in_a_clone(
             .map(|(service, target)| cluster.files(&format!("{prefix}{service}"), target).join(" "))
     };
 
-    let source = CloneSource { project: name("test"), at: Some("first".to_owned()) };
+    let source = CloneSource::new(name("test"), Some("first".to_owned()));
     let text = file("2", &later).to_string();
     let cloned = cluster.try_up_as("copy", &text, |it| it.clone_from = Some(source)).await.unwrap();
     for volume in ["copy-index", "uploads"] {

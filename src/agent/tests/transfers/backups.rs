@@ -380,7 +380,11 @@ async fn retention_ignores_partial_backups_and_failures_reach_the_status_as_root
         "{problems}"
     );
 
-    cluster.nodes[0].api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
+    cluster.nodes[0]
+        .api
+        .down(DownRequest { project: name("test"), volumes: true, purge: false })
+        .await
+        .unwrap();
     restore(
         &cluster,
         &Restore {

@@ -235,7 +235,7 @@ async fn the_volume_of_a_project_that_is_down_is_copied_once() {
         let Seen { outcome, text } = world.deploy(file, "").await;
         assert!(outcome.is_ok() && text.is_empty(), "{outcome:?} {text}");
     }
-    let down = DownRequest { project: name("my-shop"), volumes: false };
+    let down = DownRequest { project: name("my-shop"), volumes: false, purge: false };
     world.cluster.nodes[0].api.down(down).await.unwrap();
     let Seen { outcome, text } = world.deploy(FILE, "--take-over").await;
     assert!(outcome.is_ok() && text.contains("my_shop_db_data on node-2 is not copied"), "{text}");
@@ -333,7 +333,7 @@ async fn a_removed_trial_of_another_application_does_not_hinder_a_takeover() {
                  volumes: {db_data: }";
     world.deploy(trial, "").await.outcome.unwrap();
     world.cluster.settle().await;
-    let down = DownRequest { project: name("my-shop"), volumes: true };
+    let down = DownRequest { project: name("my-shop"), volumes: true, purge: false };
     world.cluster.nodes[0].api.down(down).await.unwrap();
     world.run_compose(0);
     world.deploy(FILE, "--take-over").await.outcome.unwrap();

@@ -52,7 +52,10 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
     let rename = Amendment::change(&volume, &VolumeSpec { name: name("new"), ..volume.clone() });
     pending_edits::amend(&node.cx, volume.id, rename).await.unwrap();
 
-    node.api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
+    node.api
+        .down(DownRequest { project: name("test"), volumes: true, purge: false })
+        .await
+        .unwrap();
     assert!(node.cx.map_view().volume_named(&name("data")).is_none());
     assert!(!has_problem(node, ProblemKind::NoMaster).await);
     let refusal = async || node.cx.map_view().pending().find_map(|(_, edit)| edit.refused.clone());

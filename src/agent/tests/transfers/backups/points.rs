@@ -31,7 +31,11 @@ async fn plan(cluster: &TestCluster) -> Seen<Restored> {
 }
 
 async fn remove_project(cluster: &TestCluster) {
-    cluster.nodes[0].api.down(DownRequest { project: name("test"), volumes: true }).await.unwrap();
+    cluster.nodes[0]
+        .api
+        .down(DownRequest { project: name("test"), volumes: true, purge: false })
+        .await
+        .unwrap();
 }
 
 fn with(services: &str) -> String {

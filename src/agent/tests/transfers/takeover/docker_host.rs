@@ -44,7 +44,10 @@ async fn only_composes_container_is_retired_and_its_return_is_reported() {
     world.set(0, 0, "State", json!("running"));
     let command = findings().await.remove(0).command;
     assert_eq!(command.as_deref(), Some("docker stop my_shop-db-1-before-flocker"));
-    node.api.down(DownRequest { project: name("my-shop"), volumes: false }).await.unwrap();
+    node.api
+        .down(DownRequest { project: name("my-shop"), volumes: false, purge: false })
+        .await
+        .unwrap();
     assert!(findings().await.is_empty(), "that is the way back");
     world.deploy(FILE, "--no-take-over").await.outcome.unwrap();
     assert!(findings().await.is_empty(), "both are meant to run");
@@ -96,6 +99,9 @@ async fn a_later_deployment_creates_an_external_volume_only_if_docker_has_it_bla
     assert!(outcome.is_ok() && text.is_empty(), "{outcome:?} {text}");
     world.cluster.settle().await;
     let node = &world.cluster.nodes[0];
-    node.api.down(DownRequest { project: name("my-shop"), volumes: true }).await.unwrap();
+    node.api
+        .down(DownRequest { project: name("my-shop"), volumes: true, purge: false })
+        .await
+        .unwrap();
     assert!(node.volume("db-data").policy.trash.is_none());
 }

@@ -373,7 +373,7 @@ impl Case {
     async fn call(&self, kind: Kind, dies_at: Option<&str>) {
         let node = &self.world.cluster.nodes[0];
         let client = node.client().on_behalf_of("ada@laptop");
-        let down = DownRequest { project: name(PROJECT), volumes: true };
+        let down = DownRequest { project: name(PROJECT), volumes: true, purge: false };
         let calling = async {
             match (kind, dies_at) {
                 (Kind::Down, None) => drop(node.api.down(down).await.unwrap()),

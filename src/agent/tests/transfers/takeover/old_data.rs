@@ -39,7 +39,7 @@ async fn a_second_takeover_does_not_start_on_the_data_from_before_the_first() {
     let world = World::new(1).await;
     world.run_compose(0);
     world.deploy(FILE, "--take-over").await.outcome.unwrap();
-    let down = DownRequest { project: name("my-shop"), volumes: true };
+    let down = DownRequest { project: name("my-shop"), volumes: true, purge: false };
     world.cluster.nodes[0].api.down(down).await.unwrap();
     let error = world.deploy(FILE, "").await.outcome.unwrap_err();
     assert!(error.message.contains("an earlier takeover has set"), "{error:?}");

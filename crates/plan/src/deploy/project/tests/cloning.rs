@@ -15,7 +15,7 @@ networks: {outer: {external: true}}
 ";
 
 fn cloned(project: &str, from: &str, file: &str) -> ProjectRequest {
-    let clone_from = Some(CloneSource { project: name(from), at: None });
+    let clone_from = Some(CloneSource::new(name(from), None));
     ProjectRequest { clone_from, ..load(project, file) }
 }
 
