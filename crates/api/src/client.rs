@@ -62,6 +62,8 @@ pub struct Client {
     /// The directory that deployments of projects report.
     directory: Option<String>,
     caller: Option<String>,
+    /// Whether replies keep their private values.
+    shows_values: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -89,6 +91,7 @@ impl Client {
             authorization: None,
             directory: None,
             caller: None,
+            shows_values: false,
         }
     }
 
@@ -96,6 +99,21 @@ impl Client {
     #[must_use]
     pub fn on_behalf_of(self, caller: &str) -> Self {
         Self { caller: Some(crate::call::printable(caller)), ..self }
+    }
+
+    /// Whether to ask for private values. If not, the client also hides those that an agent sends unasked.
+    #[must_use]
+    pub fn showing_values(self, shows_values: bool) -> Self {
+        Self { shows_values, ..self }
+    }
+
+    /// The path of a call whose reply can hold private values.
+    fn with_values(&self, path: &str) -> String {
+        if !self.shows_values {
+            return path.to_owned();
+        }
+        let separator = if path.contains('?') { '&' } else { '?' };
+        format!("{path}{separator}{}=true", crate::private::SHOW_VALUES)
     }
 
     /// Takes its connections from a dialer. The socket's path then only names the agent in errors.

@@ -19,6 +19,7 @@ pub mod tokens;
 pub use attach::Duplex;
 pub use call::caller;
 pub use flocker_documents::conflicts as care;
+pub use flocker_documents::private;
 pub use flocker_documents::{
     AddressList, AddressRequest, AddressSettings, AddressStatus, ApiError, AttachRequest, AttachTo,
     Attention, Availability, BackupRepository, BackupStatus, BranchEntry, BranchList, BranchStatus,

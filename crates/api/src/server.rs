@@ -472,6 +472,12 @@ fn answer<T: Serialize + Schema>(result: Result<T, ApiError>) -> Response {
     }
 }
 
+/// Whether the request asks for private values. Only routes that the role `read` cannot call may heed it.
+fn shows_values(request: &Request) -> bool {
+    let mut pairs = request.uri().query().unwrap_or_default().split('&');
+    pairs.any(|pair| pair.split_once('=') == Some((crate::private::SHOW_VALUES, "true")))
+}
+
 /// Our documents have string keys only and so always have a JSON form; should one not, the reader
 /// gets an empty body, which it refuses.
 fn encode<T: Serialize>(document: &T) -> Vec<u8> {

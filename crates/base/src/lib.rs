@@ -1,5 +1,6 @@
 //! The ground that every Flocker crate stands on: ids, epochs, clocks, the names of protocols, log
-//! rate limits, the lock helper and the durable file writer. Nothing else may live here.
+//! rate limits, the lock helper, the wrapper for private values and the durable file writer.
+//! Nothing else may live here.
 //!
 //! ```text
 //!   ids ─ epoch ─ clock ─ durable
@@ -17,6 +18,7 @@ pub mod durable;
 pub mod epoch;
 pub mod ids;
 pub mod log_limit;
+pub mod private;
 pub mod protocol;
 pub mod settings_file;
 pub mod sync;
@@ -26,4 +28,5 @@ pub mod tls;
 pub use clock::{BootTime, Clock, ManualClock, SystemClock, WallTime, nap};
 pub use epoch::{Epoch, Head, SnapshotSeq};
 pub use ids::{ClusterId, Incarnation, Name, NameError, ServiceId, StoreId, TokenId, VolumeId};
+pub use private::Private;
 pub use protocol::{Protocol, ProxyProtocol};

@@ -38,6 +38,7 @@ pub mod nodes;
 mod notifications;
 mod operation_records;
 pub mod placement;
+pub mod private;
 mod problems;
 pub mod projects;
 pub mod promote;

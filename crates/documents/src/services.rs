@@ -151,7 +151,7 @@ impl Schema for ServiceDetails {
 pub struct Setting {
     /// The setting's name in a deployment file.
     pub name: String,
-    /// The value. Values that look like secrets are omitted.
+    /// The value. A private one is `(hidden)` unless the request has `show-values=true`.
     pub value: String,
 }
 

@@ -44,7 +44,7 @@ mod outbox;
 pub mod pending;
 pub mod quarantine;
 pub mod record;
-pub mod redact;
+mod redact;
 pub mod register;
 pub mod stamp;
 pub(crate) mod store;

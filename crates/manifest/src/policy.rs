@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use flocker_base::Private;
 use flocker_model::{Failover, Keeping, SnapshotHooks, VolumePolicy};
 use serde::{Deserialize, Serialize};
 
@@ -100,8 +101,9 @@ impl PolicyDraft {
     }
 
     fn hooks_onto(&self, hooks: &SnapshotHooks) -> SnapshotHooks {
-        let words =
-            |wish: &Option<Vec<String>>, or: &Vec<String>| wish.as_ref().unwrap_or(or).clone();
+        let words = |wish: &Option<Vec<String>>, or: &Private<Vec<String>>| {
+            Private::new(wish.as_ref().unwrap_or(or.expose()).clone())
+        };
         SnapshotHooks {
             before: words(&self.before_snapshot, &hooks.before),
             after: words(&self.after_snapshot, &hooks.after),

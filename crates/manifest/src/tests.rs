@@ -68,9 +68,9 @@ fn what_is_run_round_snapshots_is_read_kept_and_taken_away() {
                hook-failure: snapshot";
     let policy = with(all).expect("reads").onto(&VolumePolicy::default());
     let hooks = &policy.hooks;
-    assert_eq!(hooks.before, ["psql", "-c", "checkpoint"]);
+    assert_eq!(*hooks.before.expose(), ["psql", "-c", "checkpoint"]);
     assert_eq!(
-        (&hooks.after[..], hooks.timeout),
+        (&hooks.after.expose()[..], hooks.timeout),
         (&["true".to_owned()][..], Duration::from_secs(3))
     );
     assert!(hooks.snapshot_anyway);

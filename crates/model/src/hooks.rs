@@ -3,15 +3,16 @@
 
 use std::time::Duration;
 
+use flocker_base::Private;
 use serde::{Deserialize, Serialize};
 
 /// Commands round each snapshot, so that it holds a state that the service is content with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHooks {
     /// Run before each snapshot: a program and its arguments; empty for none.
-    pub before: Vec<String>,
+    pub before: Private<Vec<String>>,
     /// Run after each, whatever became of the first and of the snapshot; empty for none.
-    pub after: Vec<String>,
+    pub after: Private<Vec<String>>,
     /// How long each of the two may take.
     pub timeout: Duration,
     /// Whether the snapshot is taken all the same when the first fails.
@@ -21,8 +22,8 @@ pub struct SnapshotHooks {
 impl Default for SnapshotHooks {
     fn default() -> Self {
         Self {
-            before: Vec::new(),
-            after: Vec::new(),
+            before: Private::default(),
+            after: Private::default(),
             timeout: Duration::from_secs(10),
             snapshot_anyway: false,
         }
@@ -33,6 +34,6 @@ impl SnapshotHooks {
     /// Whether there is nothing to run.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.before.is_empty() && self.after.is_empty()
+        self.before.expose().is_empty() && self.after.expose().is_empty()
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use flocker_agent::context::lookup::find_volume;
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::state::operation_records::{Kind, Subject};
+use flocker_api::private::Hide as _;
 use flocker_api::{
     ApiError, ChangeKind, ChangedRecord, ErrorCode, ProjectOutcome, ProjectReply, ProjectRequest,
     ReleaseReply, StepState,
@@ -102,7 +103,8 @@ impl Coordinator {
             let mut reply =
                 Box::pin(projects::deploy(&self.cx, prepared.request.clone(), origin)).await?.reply;
             reply.notes.extend(prepared.notes);
-            return Ok(ReleaseReply::new(reply, None));
+            // A transfer cannot ask for private values.
+            return Ok(ReleaseReply::new(reply, None).hidden_unless(false));
         };
         for note in &prepared.notes {
             self.user.note(note.clone()).await;

@@ -123,16 +123,18 @@ impl Hooks for OfVolume {
         let (noting, volume) = (Arc::clone(&self.state), self.volume);
         let noted = spawn_blocking(move || noting.notes.note(volume, running.epoch));
         noted.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-        if hooks.before.is_empty() {
+        if hooks.before.expose().is_empty() {
             return Ok(());
         }
-        let Err(error) = cx.engine.run(running.service, &hooks.before, hooks.timeout).await else {
+        let Err(error) = cx.engine.run(running.service, hooks.before.expose(), hooks.timeout).await
+        else {
             return Ok(());
         };
         if instance(&cx, self.volume).await.is_none_or(|now| now.pid != running.pid) {
             // It was stopped meanwhile, and what was run in its place with it.
             return Ok(());
         }
+        let error = format!("before-snapshot: {error}");
         if hooks.snapshot_anyway {
             let text = format!(
                 "taking a snapshot of {name} although preparing its service failed: {error}"
@@ -142,7 +144,7 @@ impl Hooks for OfVolume {
         }
         let text = format!("skipped a snapshot of {name}: {error}");
         tell(&cx, "snapshot.skipped", &name, text);
-        Err(error.to_string())
+        Err(error)
     }
 
     async fn after(&self) {
@@ -156,10 +158,12 @@ impl Hooks for OfVolume {
 async fn end(cx: &Context, state: &Arc<HookState>, volume: VolumeId) {
     let Some(epoch) = state.notes.epoch(volume) else { return };
     while let Some(running) = instance(cx, volume).await.filter(|it| it.epoch == epoch) {
-        let Some((name, hooks)) = wanted(cx, volume).filter(|(_, it)| !it.after.is_empty()) else {
+        let Some((name, hooks)) =
+            wanted(cx, volume).filter(|(_, it)| !it.after.expose().is_empty())
+        else {
             break;
         };
-        match cx.engine.run(running.service, &hooks.after, hooks.timeout).await {
+        match cx.engine.run(running.service, hooks.after.expose(), hooks.timeout).await {
             // It runs on when its lease is renewed, or is killed.
             Err(EngineError::Frozen { .. }) => tokio::time::sleep(AGAIN).await,
             Ok(()) | Err(EngineError::NotHere { .. }) => break,

@@ -12,6 +12,7 @@ use crate::ClusterNames;
 use crate::LocalDataList;
 use crate::bundles::{BundleReply, BundleRequest};
 use crate::error::{ApiError, ErrorCode};
+use crate::private::Hide as _;
 use crate::projects::{DownRequest, ProjectList, ProjectOutcome, ProjectReply, ProjectRequest};
 use crate::releases::{ProjectHistory, ReleaseReply};
 use crate::requests::DeployReply;
@@ -107,7 +108,10 @@ impl Client {
             path.push_str("?directory=");
             path.extend(directory.bytes().map(|byte| format!("%{byte:02X}")));
         }
-        match self.call(Method::POST, &path, Some(request), effect).await {
+        let path = self.with_values(&path);
+        let reply: Result<ReleaseReply, ApiError> =
+            self.call(Method::POST, &path, Some(request), effect).await;
+        match reply.map(|reply| reply.hidden_unless(self.shows_values)) {
             Err(error) if is_unknown_route(&error) && fits_old_agent(request) => {
                 Ok(ReleaseReply::new(self.deploy_without_project(request).await?, None))
             }

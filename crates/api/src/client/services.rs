@@ -10,6 +10,7 @@ use crate::TRANSFER_PROTOCOL;
 use crate::attach::{AttachRequest, Duplex, PROTOCOL};
 use crate::error::ApiError;
 use crate::https::{HttpsAccount, HttpsRequest, HttpsStatus};
+use crate::private::Hide as _;
 use crate::requests::{DeployRequest, Forecast, MoveRequest, Progress};
 use crate::revisions::{RevisionList, RollbackRequest};
 use crate::routes::{RouteChanged, RouteRequest};
@@ -26,7 +27,9 @@ impl Client {
     /// As [`Self::status`].
     pub async fn plan(&self, deployment: Deployment) -> Result<PlanReply, ApiError> {
         let request = DeployRequest { deployment };
-        self.call(Method::POST, "/v1/plan", Some(&request), Effect::Reads).await
+        let path = self.with_values("/v1/plan");
+        let plan: PlanReply = self.call(Method::POST, &path, Some(&request), Effect::Reads).await?;
+        Ok(plan.hidden_unless(self.shows_values))
     }
 
     /// Lists, sets or removes secrets.
@@ -113,7 +116,8 @@ impl Client {
         request: &ServiceRequest,
         on_step: impl FnMut(&Progress),
     ) -> Result<ServiceReply, ApiError> {
-        self.follow_service("/v1/services", request, on_step).await
+        let path = self.with_values("/v1/services");
+        Ok(self.follow_service(&path, request, on_step).await?.hidden_unless(self.shows_values))
     }
 
     /// The earlier definitions of a service.
@@ -121,7 +125,10 @@ impl Client {
     /// # Errors
     /// As [`Self::status`].
     pub async fn revisions(&self, service: &flocker_base::Name) -> Result<RevisionList, ApiError> {
-        self.call(Method::POST, "/v1/revisions", Some(service), Effect::Reads).await
+        let path = self.with_values("/v1/revisions");
+        let list: RevisionList =
+            self.call(Method::POST, &path, Some(service), Effect::Reads).await?;
+        Ok(list.hidden_unless(self.shows_values))
     }
 
     /// Returns a service to one of them, and reports progress as [`Self::service`] does.
@@ -138,7 +145,7 @@ impl Client {
 
     async fn follow_service(
         &self,
-        path: &'static str,
+        path: &str,
         request: &(impl serde::Serialize + Sync),
         mut on_step: impl FnMut(&Progress),
     ) -> Result<ServiceReply, ApiError> {

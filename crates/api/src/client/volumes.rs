@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{Client, Effect, MAX_DOCUMENT};
 use crate::error::ApiError;
+use crate::private::Hide as _;
 use crate::requests::Progress;
 use crate::volumes::{FileRequest, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest};
 
@@ -22,7 +23,8 @@ impl Client {
         request: &VolumeRequest,
         on_step: impl FnMut(&Progress),
     ) -> Result<VolumeReply, ApiError> {
-        self.follow_volume("/v1/volumes", request, on_step).await
+        let path = self.with_values("/v1/volumes");
+        Ok(self.follow_volume(&path, request, on_step).await?.hidden_unless(self.shows_values))
     }
 
     /// Names a snapshot, or changes a member of a group. Steps are reported as by [`Self::volume`].

@@ -9,8 +9,9 @@ use axum::routing::{get, post};
 use flocker_base::Name;
 use serde::Deserialize;
 
-use super::{Envelopeless, Server, Shared, answer};
+use super::{Envelopeless, Server, Shared, answer, shows_values};
 use crate::error::{ApiError, ErrorCode};
+use crate::private::Hide as _;
 use crate::projects::{DownRequest, ProjectOutcome, ProjectRequest};
 
 /// The longest directory of a project, in bytes.
@@ -75,6 +76,7 @@ fn directory(request: &Request) -> Result<Option<String>, ApiError> {
 
 async fn deploy(State(server): Shared, request: Request) -> Response {
     let directory = directory(&request);
+    let shows_values = shows_values(&request);
     let (body, directory): (ProjectRequest, _) = match (server.body(request).await, directory) {
         (Ok(body), Ok(directory)) => (body, directory),
         (Err(error), _) | (_, Err(error)) => return answer::<Envelopeless>(Err(error)),
@@ -92,7 +94,7 @@ async fn deploy(State(server): Shared, request: Request) -> Response {
         if let Some(record) = record {
             record.end(result.as_ref().err().or(fetching.as_ref()));
         }
-        result
+        result.map(|reply| reply.hidden_unless(shows_values))
     };
     answer(if is_plan { server.within_deadline(work).await } else { server.to_the_end(work).await })
 }

@@ -10,12 +10,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use hyper_util::rt::TokioIo;
 
-use super::{Envelopeless, Server, Shared, Told, answer, line};
+use super::{Envelopeless, Server, Shared, Told, answer, line, shows_values};
 use crate::attach::{AttachRequest, PROTOCOL};
 use crate::dns::DnsRequest;
 use crate::error::{ApiError, ErrorCode};
 use crate::https::{HttpsAccount, HttpsRequest};
 use crate::maintenance::MaintenanceRequest;
+use crate::private::Hide as _;
 use crate::requests::{DeployRequest, MoveRequest};
 use crate::revisions::RollbackRequest;
 use crate::routes::RouteRequest;
@@ -105,11 +106,13 @@ async fn replace(State(server): Shared, request: Request) -> Response {
 }
 
 async fn plan(State(server): Shared, request: Request) -> Response {
+    let shows_values = shows_values(&request);
     let body: DeployRequest = match server.body(request).await {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };
-    answer(server.within_deadline(server.operations.plan(body.deployment)).await)
+    let plan = server.within_deadline(server.operations.plan(body.deployment)).await;
+    answer(plan.map(|plan| plan.hidden_unless(shows_values)))
 }
 
 async fn secret(State(server): Shared, request: Request) -> Response {
@@ -139,12 +142,15 @@ async fn route(State(server): Shared, request: Request) -> Response {
 }
 
 async fn service(State(server): Shared, request: Request) -> Response {
+    let shows_values = shows_values(&request);
     let body: ServiceRequest = match server.body(request).await {
         Ok(body) => body,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };
     let operations = Arc::clone(&server.operations);
-    let work = move |progress| async move { operations.service(body, progress).await };
+    let work = move |progress| async move {
+        operations.service(body, progress).await.map(|reply| reply.hidden_unless(shows_values))
+    };
     server.told(work, |told| match told {
         Told::Step(step) => line(ServiceEvent::Step(step)),
         Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
@@ -152,8 +158,12 @@ async fn service(State(server): Shared, request: Request) -> Response {
 }
 
 async fn revisions(State(server): Shared, request: Request) -> Response {
+    let shows_values = shows_values(&request);
     match server.body(request).await {
-        Ok(body) => answer(server.within_deadline(server.operations.revisions(body)).await),
+        Ok(body) => {
+            let list = server.within_deadline(server.operations.revisions(body)).await;
+            answer(list.map(|list| list.hidden_unless(shows_values)))
+        }
         Err(error) => answer::<Envelopeless>(Err(error)),
     }
 }

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 
-use super::{Envelopeless, Server, Shared, Told, answer, line};
+use super::{Envelopeless, Server, Shared, Told, answer, line, shows_values};
 use crate::error::{ApiError, ErrorCode};
+use crate::private::Hide as _;
 use crate::volumes::{FileRequest, VolumeEdit, VolumeEvent, VolumeReply, VolumeRequest};
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -27,6 +28,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 async fn volume(State(server): Shared, request: Request) -> Response {
+    let shows_values = shows_values(&request);
     let is_remote = server.permission.is_some();
     let body: VolumeRequest = match server.body(request).await {
         Ok(body) => body,
@@ -43,7 +45,9 @@ async fn volume(State(server): Shared, request: Request) -> Response {
         return answer::<Envelopeless>(Err(ApiError::new(ErrorCode::NotPermitted, text)));
     }
     let operations = Arc::clone(&server.operations);
-    let work = move |progress| async move { operations.volume(body, progress).await };
+    let work = move |progress| async move {
+        operations.volume(body, progress).await.map(|reply| reply.hidden_unless(shows_values))
+    };
     server.told(work, |told| line(event(told)))
 }
 

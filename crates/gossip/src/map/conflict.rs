@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use flocker_base::StoreId;
+use flocker_base::private::HIDDEN;
 use serde::de::DeserializeOwned;
 
 use super::key::{Kind, RecordKey};
@@ -185,21 +186,15 @@ pub(super) fn describe(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
             text::<std::time::Duration>(bytes, |span| format!("{span:?}"))
         }
         (Kind::VOLUME, 7) => text::<Failover>(bytes, |way| format!("{way:?}").to_lowercase()),
-        (Kind::VOLUME, 25 | 26) => text::<Vec<String>>(bytes, |words| match words.len() {
-            0 => "none".to_owned(),
-            _ => words.join(" "),
-        }),
-        (Kind::SERVICE, 2) => text::<Vec<String>>(bytes, |words| words.join(" ")),
+        // Hooks, command, health path, entrypoint, user and working directory.
+        (Kind::VOLUME, 25 | 26) | (Kind::SERVICE, 2 | 5 | 9..=11) => HIDDEN.to_owned(),
         (Kind::SERVICE, 4) => text::<VolumeMount>(bytes, |m| format!("{} at {}", m.volume, m.path)),
-        (Kind::SERVICE, 5) => text::<Option<String>>(bytes, |path| format!("{path:?}")),
         (Kind::SERVICE, 7) => text::<u8>(bytes, |kind| match kind {
             0 => "process".to_owned(),
             1 => "container".to_owned(),
             other => format!("engine {other}"),
         }),
         (Kind::SERVICE, 8) => text::<String>(bytes, Clone::clone),
-        (Kind::SERVICE, 9) => text::<Option<Vec<String>>>(bytes, |words| format!("{words:?}")),
-        (Kind::SERVICE, 10 | 11) => text::<Option<String>>(bytes, |text| format!("{text:?}")),
         (Kind::SERVICE, 16) => text::<u16>(bytes, ToString::to_string),
         (Kind::SERVICE, 17) => text::<SetMember>(bytes, |m| format!("{} of {}", m.number, m.set)),
         (Kind::SERVICE, 19) => text::<Vec<SecretUse>>(bytes, |all| {
@@ -233,10 +228,9 @@ fn describe_settings(kind: Kind, field: FieldId, bytes: &[u8]) -> String {
             text::<BTreeMap<String, String>>(bytes, |all| redact::environment(all.iter()))
         }
         (Kind::SERVICE, 15) => text::<Option<HealthCheck>>(bytes, |check| match check {
-            Some(HealthCheck { test, interval, timeout, retries, start_period }) => format!(
-                "{} (interval {interval:?}, timeout {timeout:?}, retries {retries}, start period \
-                 {start_period:?})",
-                test.join(" ")
+            Some(HealthCheck { interval, timeout, retries, start_period, .. }) => format!(
+                "{HIDDEN} (interval {interval:?}, timeout {timeout:?}, retries {retries}, start period \
+                 {start_period:?})"
             ),
             None => "none".to_owned(),
         }),

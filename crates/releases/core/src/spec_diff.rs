@@ -1,12 +1,11 @@
 //! Lists the settings of a service or volume by their deployment file keys, and compares two
-//! versions. Pure. Values that look like secrets are always hidden.
+//! versions. Pure. The results have the true values, which [`flocker_documents::private`] hides from readers.
 
 use std::time::Duration;
 
-use flocker_base::ServiceId;
+use flocker_base::{Private, ServiceId};
 use flocker_documents::isolation::Mark;
 use flocker_documents::{FieldChange, Setting};
-use flocker_gossip::map::redact::{HIDDEN, is_secret_option, is_secret_variable};
 use flocker_manifest::naming::Naming;
 use flocker_manifest::route::rules::Rules;
 use flocker_model::{
@@ -16,22 +15,17 @@ use flocker_model::{
 use flocker_plan::model::{self, Decode as _, Policy, Setup};
 use flocker_protocol::control::DEPLOYED_FILES;
 
-/// What is shown for a secret that has changed.
-const ANOTHER: &str = "(changed, hidden)";
-
 /// One setting with its true value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     name: String,
-    value: String,
-    is_secret: bool,
+    value: Private<String>,
 }
 
 impl Line {
-    /// As people may see it.
-    pub fn shown(self) -> Setting {
-        let value = if self.is_secret { HIDDEN.to_owned() } else { self.value };
-        Setting { name: self.name, value }
+    /// The setting for a document, with its true value.
+    pub fn exposed(self) -> Setting {
+        Setting { name: self.name, value: self.value.expose().clone() }
     }
 }
 
@@ -73,9 +67,7 @@ pub fn of_service(service: &ServiceSpec, volume: &str) -> Vec<Line> {
         lines.add("command", &line(&service.command));
     }
     for (name, value) in &service.environment {
-        let is_secret = is_secret_variable(name, value);
-        let name = format!("environment.{name}");
-        lines.0.push(Line { name, value: value.clone(), is_secret });
+        lines.add(&format!("environment.{name}"), value);
     }
     let read = |it: &SecretUse| match (it.uid, it.gid) {
         (None, None) => format!("{} at {} ({:04o})", it.secret, it.target, it.mode),
@@ -110,8 +102,7 @@ fn add_docker_options(lines: &mut Lines, container: &ContainerSpec) {
         options.set_label(label, None);
     }
     for (field, value) in options.config.iter().chain(&options.host_config) {
-        let is_secret = is_secret_option(field);
-        lines.0.push(Line { name: format!("docker.{field}"), value: value.to_string(), is_secret });
+        lines.add(&format!("docker.{field}"), &value.to_string());
     }
 }
 
@@ -288,8 +279,8 @@ pub fn of_volume(policy: &VolumePolicy) -> Vec<Line> {
     lines.add_some("size", policy.size_limit.map(|bytes| format!("{bytes} bytes")));
     let hooks = &policy.hooks;
     if !hooks.is_empty() {
-        lines.add("before-snapshot", &line(&hooks.before));
-        lines.add("after-snapshot", &line(&hooks.after));
+        lines.add("before-snapshot", &line(hooks.before.expose()));
+        lines.add("after-snapshot", &line(hooks.after.expose()));
         lines.add("hook-timeout", &span(hooks.timeout));
         lines.add("hook-failure", if hooks.snapshot_anyway { "snapshot" } else { "skip" });
     }
@@ -305,16 +296,14 @@ pub fn changes(before: &[Line], after: &[Line]) -> Vec<FieldChange> {
         if old.as_ref().is_some_and(|old| old.value == new.value) {
             continue;
         }
-        let hidden = if old.is_some() { ANOTHER } else { HIDDEN };
-        let shown = if new.is_secret { hidden } else { &new.value };
         changes.push(FieldChange {
             field: new.name.clone(),
-            before: old.map(|old| old.shown().value),
-            after: Some(shown.to_owned()),
+            before: old.map(|old| old.exposed().value),
+            after: Some(new.value.expose().clone()),
         });
     }
     for old in before.iter().filter(|old| find(after, &old.name).is_none()) {
-        let (field, before) = (old.name.clone(), Some(old.clone().shown().value));
+        let (field, before) = (old.name.clone(), Some(old.value.expose().clone()));
         changes.push(FieldChange { field, before, after: None });
     }
     changes
@@ -325,7 +314,7 @@ struct Lines(Vec<Line>);
 
 impl Lines {
     fn add(&mut self, name: &str, value: &str) {
-        self.0.push(Line { name: name.to_owned(), value: value.to_owned(), is_secret: false });
+        self.0.push(Line { name: name.to_owned(), value: Private::new(value.to_owned()) });
     }
 
     fn add_some(&mut self, name: &str, value: Option<String>) {

@@ -414,7 +414,7 @@ async fn details(cx: &Arc<Context>, name: &Name) -> Result<ServiceDetails, ApiEr
     Ok(ServiceDetails {
         stopped: spec.stopped,
         running_for_ms,
-        definition: lines.into_iter().map(Line::shown).collect(),
+        definition: lines.into_iter().map(Line::exposed).collect(),
         routes: routes.map(|route| route.route).collect(),
         volume: status.volumes.into_iter().find(|it| Some(it.id) == spec.volume_id()),
         failures,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flocker_agent::state::stateless;
+use flocker_api::private::Hide as _;
 use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{
@@ -46,8 +47,11 @@ fn texts(changes: &[FieldChange]) -> Vec<String> {
 #[test]
 fn a_definition_is_told_in_the_words_of_its_file() {
     let lines: Vec<_> = of_service(&service(&[("A", "b")]), "data").into_iter().collect();
-    let shown: Vec<_> =
-        lines.into_iter().map(Line::shown).map(|it| format!("{}={}", it.name, it.value)).collect();
+    let shown: Vec<_> = lines
+        .into_iter()
+        .map(Line::exposed)
+        .map(|it| format!("{}={}", it.name, it.value))
+        .collect();
     let command = r"command=sh -c 'echo it'\''s $HOME'";
     let rest = ["environment.A=b", "volumes=data:/data", "stop_grace_period=1m 30s"];
     assert_eq!(shown, [&["engine=process", command][..], &rest].concat());
@@ -60,20 +64,26 @@ fn only_what_differs_is_told_and_no_secret() {
     let image = ContainerSpec { image: "shop:2".to_owned(), ..ContainerSpec::default() };
     new.engine = EngineKind::Container(Box::new(image));
     let (old, new) = (of_service(&old, "data"), of_service(&new, "data"));
+    let hidden = |mut changes: Vec<FieldChange>| {
+        for change in &mut changes {
+            change.hide();
+        }
+        texts(&changes)
+    };
     assert_eq!(
-        texts(&changes(&old, &new)),
+        hidden(changes(&old, &new)),
         [
             "engine: process > container",
             "image: - > shop:2",
-            "environment.A: b > c",
+            "environment.A: (hidden) > (changed, hidden)",
             "environment.DB_PASSWORD: (hidden) > (changed, hidden)",
             "restart: - > always",
             "default variables: - > HOST, PORT, links",
-            "environment.C: d > -",
+            "environment.C: (hidden) > -",
         ]
     );
     assert!(changes(&new, &new).is_empty());
-    let made = texts(&changes(&[], &new)).join("\n");
+    let made = hidden(changes(&[], &new)).join("\n");
     assert!(made.contains("environment.URL: - > (hidden)") && !made.contains("pw"), "{made}");
 }
 

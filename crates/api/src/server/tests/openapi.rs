@@ -138,9 +138,17 @@ fn operation(
         operation["parameters"] =
             json!([{"name": name, "in": "path", "required": true, "schema": schema}]);
     }
-    if (*method, *path) == ("POST", "/v1/projects") {
-        operation["parameters"] =
-            json!([{"name": "directory", "in": "query", "schema": {"type": "string"}}]);
+    let show_values = json!({"name": "show-values", "in": "query", "schema": {"type": "boolean"}});
+    match (*method, *path) {
+        ("POST", "/v1/projects") => {
+            let directory =
+                json!({"name": "directory", "in": "query", "schema": {"type": "string"}});
+            operation["parameters"] = json!([directory, show_values]);
+        }
+        ("POST", "/v1/plan" | "/v1/revisions" | "/v1/services" | "/v1/volumes") => {
+            operation["parameters"] = json!([show_values]);
+        }
+        _ => {}
     }
     if *path == "/v1/events" {
         let query = serde_json::to_value(EventQuery::default()).expect("a query");
