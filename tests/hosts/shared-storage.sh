@@ -74,7 +74,8 @@ END
 flocker deploy -f shares.yaml --plan >said 2>&1
 flocker deploy -f shares.yaml --wait --timeout 20s >>said 2>&1
 refute "a share that cannot be mounted fails the deployment" test $? = 0
-check "status has Docker's reason" soon 30 says 'mount //10.77.0.1/a' flocker status
+check "status has the cause" soon 30 says 'failed to mount local volume' flocker status
+check "the service's log has Docker's message" soon 30 says 'mount //10.77.0.1/a' flocker service logs smb
 check "status names a server that is down" soon 20 says 'file server 10.77.0.1 is not available' flocker status
 docker volume ls -q | xargs docker volume inspect --format '{{.Options.type}} {{.Options.device}} {{.Options.o}}' >options
 check "Docker has the CIFS options" grep -x 'cifs //10.77.0.1/a port=7445,username=ann,password=hunter2' options

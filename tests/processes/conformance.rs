@@ -129,7 +129,8 @@ async fn a_crash_is_noticed(bench: &dyn Bench) {
 async fn failures_leave_nothing_behind(bench: &dyn Bench) {
     let (engine, launch) = (bench.engine(), bench.broken(6));
     let error = engine.start(&launch).await.expect_err("cannot").to_string();
-    assert!(error.contains(launch.name.as_str()) && error.contains("/no/such/program"), "{error}");
+    assert!(error.contains(launch.name.as_str()) && error.contains("no such file"), "{error}");
+    assert!(!error.contains("/no/such/program"), "{error}");
     assert_eq!(shown(bench, launch.service).await, None);
     engine.start(&bench.serving(6)).await.expect("the next start is free");
     engine.kill(launch.service).await.expect("kills");
@@ -161,7 +162,10 @@ async fn commands_run_in_a_services_place(bench: &dyn Bench) {
     engine.ready(service, LIMIT).await.expect("ready");
     run(&["true"], LIMIT).await.expect("runs");
     let failed = run(&["false"], LIMIT).await.expect_err("it fails").to_string();
-    assert!(failed.contains("'false' failed (exit code 1)"), "{failed}");
+    assert!(
+        failed.contains("the command failed (exit code 1)") && !failed.contains("false"),
+        "{failed}"
+    );
     let missing = run(&["/no/such/program"], LIMIT).await;
     assert!(matches!(missing, Err(EngineError::Command { .. })), "{missing:?}");
     let late = run(&["sleep", "1000"], Duration::from_secs(5)).await.expect_err("late");

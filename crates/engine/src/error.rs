@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flocker_base::{Name, ServiceId};
+use flocker_base::{Name, Private, ServiceId};
 use flocker_model::exec::Ended;
 
 /// Why an engine could not do as told.
@@ -80,10 +80,10 @@ pub enum EngineError {
         service: ServiceId,
     },
     /// A command in its place failed.
-    #[error("'{command}' failed ({reason}): see {}", log.display())]
+    #[error("the command failed ({reason}): see {}", log.display())]
     Command {
         /// The command.
-        command: String,
+        command: Private<String>,
         /// How it ended, or why it could not begin.
         reason: String,
         /// Where its output is.

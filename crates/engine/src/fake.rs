@@ -230,7 +230,7 @@ impl Engine for FakeEngine {
         }
         self.inject(Operation::Start, service)?;
         if launch.command.first().map_or(launch.container.is_none(), |c| c == NO_SUCH_PROGRAM) {
-            let reason = format!("cannot run {NO_SUCH_PROGRAM}: no such file");
+            let reason = "cannot run the program: no such file or directory".to_owned();
             return Err(EngineError::Start { name: launch.name.clone(), reason });
         }
         if let Some(layers) = self.layers.get() {
@@ -388,7 +388,8 @@ impl Engine for FakeEngine {
     ) -> Result<(), EngineError> {
         self.inject(Operation::Run, service)?;
         let failed = |reason: String| {
-            let (command, log) = (command.join(" "), "/dev/null".into());
+            let (command, log) =
+                (flocker_base::Private::new(command.join(" ")), "/dev/null".into());
             Err(EngineError::Command { command, reason, log })
         };
         match self.state().services.get(&service) {

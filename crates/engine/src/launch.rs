@@ -50,7 +50,10 @@ pub fn run(command: &[OsString]) -> anyhow::Result<()> {
         return copy(request.as_encoded_bytes());
     }
     let error = Command::new(program).args(arguments).exec();
-    let text = format!("cannot run {}: {error}", program.display());
+    let text = crate::withheld::log_to_stderr(
+        "cannot run the program",
+        format!("{}: {error}", program.display()),
+    );
     let mut reply = vec![FAILED];
     reply.extend_from_slice(text.as_bytes());
     control.write_all(&reply).ok();

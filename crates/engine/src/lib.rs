@@ -66,6 +66,7 @@ cfg_if::cfg_if! {
         mod record;
         pub mod server;
         mod watch;
+        mod withheld;
 
         pub use cgroup::Cgroups;
         pub use flocker_network::kernel::netlink;

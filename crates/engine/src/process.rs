@@ -461,7 +461,8 @@ impl Engine for ProcessEngine {
             }
         };
         ran.map_err(|reason| {
-            let (command, log) = (command.join(" "), self.log_path(service));
+            let (command, log) =
+                (flocker_base::Private::new(command.join(" ")), self.log_path(service));
             EngineError::Command { command, reason, log }
         })
     }

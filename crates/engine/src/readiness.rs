@@ -103,14 +103,17 @@ pub(super) async fn probe(
 
 async fn get(stream: &mut TcpStream, address: SocketAddr, path: &str) -> Result<(), String> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    let failed = |e: std::io::Error| format!("GET {path} on {address}: {e}");
+    let failed = |e: std::io::Error| format!("its health path on {address}: {e}");
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
     let mut line = [0; STATUS_LINE_BYTES];
     stream.read_exact(&mut line).await.map_err(failed)?;
     if line.starts_with(b"HTTP/1.") && matches!(line[9], b'2' | b'3') {
         return Ok(());
     }
-    Err(format!("GET {path} on {address} returned '{}'", line.escape_ascii()))
+    if !line.starts_with(b"HTTP/1.") {
+        return Err(format!("its health path on {address} did not answer with HTTP"));
+    }
+    Err(format!("its health path on {address} returned '{}'", line.escape_ascii()))
 }
 
 #[cfg(test)]

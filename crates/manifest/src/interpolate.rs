@@ -120,7 +120,7 @@ fn braced(inside: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, W
     if name.is_empty() {
         let hint =
             "a variable name consists of letters, digits and '_', and cannot start with a digit";
-        return Err((format!("'${{{inside}}}' has no valid variable name"), hint.to_owned()));
+        return Err(("a '${...}' has no valid variable name".to_owned(), hint.to_owned()));
     }
     let value = (scope.lookup)(name);
     let (empty_is_unset, operation) =
@@ -138,7 +138,7 @@ fn braced(inside: &str, scope: &mut Scope<'_>, depth: usize) -> Result<String, W
             if text.is_empty() { (what, hint) } else { (format!("{what}: {text}"), hint) }
         }),
         _ => Err((
-            format!("'${{{inside}}}' is not a valid substitution"),
+            "a '${...}' is not a valid substitution".to_owned(),
             "use '${NAME}', '${NAME:-default}', '${NAME:?message}' or '${NAME:+other}'".to_owned(),
         )),
     }

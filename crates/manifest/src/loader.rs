@@ -37,6 +37,7 @@ mod settings;
 mod shared;
 pub(crate) mod single;
 mod storage;
+mod substitution;
 mod translate;
 mod update;
 pub(crate) mod version1;

@@ -475,6 +475,8 @@ async fn begin<'a>(
     let begun = tokio::time::timeout(THAW_TIMEOUT, begun).await;
     begun.unwrap_or(Err(EngineError::Frozen { service })).map_err(|error| match error {
         EngineError::Command { command, reason, .. } => {
+            // Only the caller who has typed the command gets this error.
+            let command = command.expose();
             ApiError::new(ErrorCode::NotFound, format!("cannot run '{command}': {reason}"))
                 .hint("the program must exist in the service's environment")
         }

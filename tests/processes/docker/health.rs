@@ -27,7 +27,9 @@ async fn a_container_serves_once_its_own_test_passes_and_for_as_long() {
         loop {
             let early = engine.ready(service, Duration::from_secs(2)).await;
             let early = early.expect_err("it is not well").to_string();
-            if early.contains("not yet") {
+            assert!(!early.contains("not yet"), "the check's output is private: {early}");
+            let log = std::fs::read_to_string(engine.log_path(service)).unwrap_or_default();
+            if early.contains("its health check failed") && log.contains("not yet") {
                 break;
             }
             assert!(now() < began + LIMIT, "its test does not run: {early}");

@@ -46,7 +46,6 @@ async fn run_script(cx: &Context, replica: &ServiceSpec, action: &str) -> Result
     let running = async {
         let mut attached =
             cx.engine.attach(replica.id, &order).await.map_err(|error| match error {
-                // The command may contain a password.
                 EngineError::Command { reason, .. } => reason,
                 other => other.to_string(),
             })?;

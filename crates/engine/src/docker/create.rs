@@ -25,6 +25,7 @@ use super::{
 };
 use crate::Container;
 use crate::group::Stat;
+use crate::withheld::log_to_stderr;
 use crate::{cgroup, health, mark};
 
 /// What Docker does where an image says that it is to be tested, and not how often.
@@ -138,7 +139,7 @@ pub(super) async fn create(client: &Client, order: &Order) -> Result<Created, St
         .map_err(|error| format!("cannot create its files in /run: {error}"))?;
     let made = Box::pin(naming::create(client, order, body, &config)).await;
     let id =
-        made.map_err(|error| format!("Docker cannot create the container: {}", words(&error)))?;
+        made.map_err(|error| log_to_stderr("Docker cannot create the container", words(&error)))?;
     let check = health::merged(&container.spec, config.healthcheck.map(of_image));
     let image = image.id.unwrap_or_default();
     Ok(Created { id, image, port, stop_signal, check, working, socket, ready_file })
@@ -348,10 +349,9 @@ pub(super) async fn start(
     created: &Created,
 ) -> Result<Running, String> {
     let image = &order.container.spec.image;
-    client
-        .start_container(&created.id, None)
-        .await
-        .map_err(|error| format!("Docker cannot start image '{image}': {}", words(&error)))?;
+    client.start_container(&created.id, None).await.map_err(|error| {
+        log_to_stderr(&format!("Docker cannot start image '{image}'"), words(&error))
+    })?;
     running(client, order, created).await
 }
 
@@ -382,8 +382,9 @@ pub(super) async fn running(
         let config =
             found.config.as_ref().filter(|_| order.gate.is_none() && created.ready_file.is_none());
         if let Some(program) = config.and_then(|it| init_stub::missing_program(pid, it)) {
-            return Err(format!(
-                "cannot start image '{image}': exec: {program:?}: executable file not found"
+            return Err(log_to_stderr(
+                &format!("cannot start image '{image}'"),
+                format!("exec: {program:?}: executable file not found"),
             ));
         }
         let (socket, ready_file) = created.handles().map_err(|error| error.to_string())?;

@@ -9,6 +9,7 @@ use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::exec::StartExecResults;
 use bollard::models::ExecConfig;
+use flocker_base::Private;
 use futures_util::StreamExt as _;
 use rustix::process::Signal;
 
@@ -33,21 +34,15 @@ const REAPING_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) enum Failure {
     /// Docker did not run it, so nothing is known of the container.
     Docker(String),
+    /// The same, with Docker's own message, which may quote the command.
+    Refused(Private<String>),
     /// It ended otherwise than with 0, or not in time.
     Command(String),
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::Docker(words(&error))
-    }
-}
-
-impl From<Failure> for String {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Docker(why) | Failure::Command(why) => why,
-        }
+        Self::Refused(Private::new(words(&error)))
     }
 }
 

@@ -345,7 +345,7 @@ impl LocalImages {
     /// What Docker or the registry says.
     pub async fn ask_registry(&self, image: &str, login: Option<Login>) -> Result<(), String> {
         let mut client = connect(&self.0).await?;
-        if let Some(login) = login {
+        if let Some(login) = &login {
             client = login.authorize(client, registry::of(image));
         }
         let found = client.inspect_registry_image(&with_tag(image), None).await;
@@ -387,7 +387,10 @@ impl LocalImages {
         };
         let mut said = Box::pin(client.create_image(Some(options), None, None));
         while let Some(said) = said.next().await {
-            said.map_err(|error| words(&error))?;
+            said.map_err(|error| match &login {
+                Some(login) => login.redact(&words(&error)),
+                None => words(&error),
+            })?;
         }
         Ok(())
     }

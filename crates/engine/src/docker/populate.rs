@@ -83,13 +83,17 @@ async fn have_filled(
     filling: &Path,
     user: &str,
 ) -> Result<(), String> {
-    let failed = |error| format!("Docker cannot populate the new volume: {}", words(&error));
+    let failed = |error| {
+        crate::withheld::log_to_stderr("Docker cannot populate the new volume", words(&error))
+    };
     let made =
         client.create_container(None::<CreateContainerOptions>, body).await.map_err(failed)?;
     let given = user::give(client, &made.id, user, filling).await;
     // With it goes Docker's own name for the folder, not what is in it.
     remove(client, &made.id).await.map_err(failed)?;
-    given.map_err(|error| format!("cannot change the new volume's owner to {user}: {error}"))
+    given.map_err(|error| {
+        format!("cannot change the new volume's owner to the service's user: {error}")
+    })
 }
 
 fn state(folder: &Path) -> io::Result<State> {

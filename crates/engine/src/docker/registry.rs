@@ -48,6 +48,13 @@ impl Login {
         })
     }
 
+    /// A registry's message without the secret of this login, which is the only private value that it has.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let (Self::Password { password: secret, .. } | Self::Token { identitytoken: secret }) =
+            self;
+        if secret.is_empty() { text.to_owned() } else { text.replace(secret, "***") }
+    }
+
     fn header(&self, registry: &str) -> String {
         let mut login = json!(self);
         login["serveraddress"] = registry.into();

@@ -46,7 +46,12 @@ fn with_field<T>(target: &T, name: &str, value: &Value) -> Result<T, String>
 where
     T: Serialize + DeserializeOwned,
 {
-    let invalid = |error| format!("the Docker setting '{name}' is invalid: {error}");
+    let invalid = |error: serde_json::Error| {
+        crate::withheld::log_to_stderr(
+            &format!("the Docker setting '{name}' is invalid"),
+            error.to_string(),
+        )
+    };
     let mut fields = serde_json::to_value(target).map_err(invalid)?;
     if let Some(fields) = fields.as_object_mut().filter(|_| !value.is_null()) {
         fields.insert(name.to_owned(), value.clone());

@@ -55,8 +55,9 @@ pub(super) async fn prepare(
             ..VolumeCreateRequest::default()
         };
         let created = client.create_volume(request).await;
-        let created =
-            created.map_err(|error| format!("Docker refuses volume {key}: {}", words(&error)))?;
+        let created = created.map_err(|error| {
+            crate::withheld::log_to_stderr(&format!("Docker refuses volume {key}"), words(&error))
+        })?;
         // Docker returns an existing volume whatever its options are.
         if created.options.get("device") != Some(&volume.device) {
             return Err(format!("the Docker volume {name} does not lead to the share of {key}"));

@@ -62,6 +62,7 @@ pub(super) async fn open(
             return Ok(attached);
         }
     };
+    let command = flocker_base::Private::new(command);
     begun.map_err(|reason| EngineError::Command { command, reason, log: engine.log_path(service) })
 }
 

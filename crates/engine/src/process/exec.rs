@@ -15,8 +15,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use super::{Inner, start};
+use crate::docker::exec::Failure;
 use crate::watch::{self, Running};
-use crate::{Ended, ProcessGroup, docker, launch as shim, log};
+use crate::{Ended, ProcessGroup, docker, launch as shim, log, withheld};
 
 /// The longest word from a launcher that could not run its command.
 const MAX_REPLY_BYTES: u64 = 4096;
@@ -58,7 +59,11 @@ pub(super) async fn in_container(
 ) -> Result<(), String> {
     let log = &place.log;
     let mut log = log::open(log).map_err(|e| format!("cannot open {}: {e}", log.display()))?;
-    Ok(docker::exec::run(socket, place, words, deadline, &mut log).await?)
+    let outcome = docker::exec::run(socket, place, words, deadline, &mut log).await;
+    outcome.map_err(|failure| match failure {
+        Failure::Docker(why) | Failure::Command(why) => why,
+        Failure::Refused(text) => withheld::log("Docker cannot run the command", &text, &mut log),
+    })
 }
 
 /// What the command reads and writes.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flocker_base::ServiceId;
+use flocker_base::{Private, ServiceId};
 use flocker_model::HealthCheck;
 use tokio::net::TcpStream;
 
@@ -17,10 +17,12 @@ use crate::docker::exec::{self, Failure};
 use crate::health::{self, Course, Health};
 use crate::record::Marker;
 use crate::watch::Running;
-use crate::{CheckState, EngineError, readiness};
+use crate::{CheckState, EngineError, log, readiness, withheld};
 
 /// What is kept of the words of a test.
 const LAST_WORDS: usize = 400;
+/// A check that fails this soon after a start is normal, and its output is not logged.
+const QUIET_START: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Waits until the service serves.
@@ -129,11 +131,24 @@ pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: Health
         let say = |why| drop(running.health.send_replace(Health::Starting(why)));
         let _is_open = tokio::time::timeout(check.interval, answers(&inner, &running, say)).await;
         running.health.send_replace(course.at_first());
+        let mut is_logged = false;
         loop {
-            let outcome = run(&inner, &running, &check).await;
+            let mut said = Tail::default();
+            let outcome = run(&inner, &running, &check, &mut said).await;
             let was_run = outcome.is_some();
             if let Some(outcome) = outcome {
                 let health = course.note(inner.clock.boot(), outcome);
+                let is_notable = match health {
+                    Health::Good => false,
+                    Health::Starting(_) => {
+                        inner.clock.boot().saturating_since(started) >= QUIET_START
+                    }
+                    Health::Bad(_) => true,
+                };
+                if is_notable && !is_logged {
+                    log_output(&inner, &running, &said);
+                }
+                is_logged = is_notable;
                 running.health.send_if_modified(|known| tell(&running, known, health));
             }
             tokio::time::sleep(course.pause(inner.clock.boot(), was_run)).await;
@@ -143,6 +158,16 @@ pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: Health
         _ended = running.has_ended() => {}
         _stopped = run_changes.changed() => {}
         () = testing => {}
+    }
+}
+
+/// Adds the last line of a failed check to its service's log.
+fn log_output(inner: &Inner, running: &Running, said: &Tail) {
+    let line = said.last_line();
+    if !line.expose().is_empty()
+        && let Ok(mut file) = log::open(&inner.config.log(running.record.launch.service))
+    {
+        withheld::log("the health check failed", &line, &mut file);
     }
 }
 
@@ -162,15 +187,25 @@ fn tell(running: &Running, known: &mut Health, health: Health) -> bool {
 }
 
 /// How one test went; nothing if it could not be run, which says nothing about the container.
-async fn run(inner: &Inner, running: &Running, check: &HealthCheck) -> Option<Result<(), String>> {
+async fn run(
+    inner: &Inner,
+    running: &Running,
+    check: &HealthCheck,
+    said: &mut Tail,
+) -> Option<Result<(), String>> {
     let (command, docker) = (health::command(check)?, inner.config.docker.as_ref()?);
     inner.in_place_of(running.record.launch.service).ok()?;
     let place = inner.container_place(running);
-    let mut said = Tail::default();
-    match exec::check(&docker.socket, &place, &command, check.timeout, &mut said).await {
+    match exec::check(&docker.socket, &place, &command, check.timeout, &mut *said).await {
         Ok(()) => Some(Ok(())),
         Err(Failure::Command(how)) => {
-            Some(Err(format!("its health check failed ({how}){}", said.last_line())))
+            let cause = withheld::cause(&said.last_line()).map(|cause| format!(": {cause}"));
+            Some(Err(format!("its health check failed ({how}){}", cause.unwrap_or_default())))
+        }
+        Err(Failure::Refused(text)) => {
+            let why = withheld::cause(&text).unwrap_or_default();
+            tracing::debug!(service = %running.record.launch.name, why, "cannot run the health check");
+            None
         }
         Err(Failure::Docker(why)) => {
             tracing::debug!(service = %running.record.launch.name, why, "cannot run the health check");
@@ -189,7 +224,7 @@ pub(super) async fn command_passes(
     let (place, docker) =
         (inner.container_place(&*inner.in_place_of(service).ok()?), inner.config.docker.as_ref()?);
     match exec::check(&docker.socket, &place, command, timeout, &mut Tail::default()).await {
-        Err(Failure::Docker(_)) => None,
+        Err(Failure::Docker(_) | Failure::Refused(_)) => None,
         outcome => Some(outcome.is_ok()),
     }
 }
@@ -199,11 +234,11 @@ pub(super) async fn command_passes(
 struct Tail(VecDeque<u8>);
 
 impl Tail {
-    fn last_line(&self) -> String {
+    fn last_line(&self) -> Private<String> {
         let text: Vec<u8> = self.0.iter().copied().collect();
         let text = String::from_utf8_lossy(&text);
         let last = text.lines().rfind(|line| !line.trim().is_empty());
-        last.map_or_else(String::new, |line| format!(": {}", line.trim()))
+        Private::new(last.unwrap_or_default().trim().to_owned())
     }
 }
 
@@ -228,10 +263,10 @@ mod tests {
     #[test]
     fn of_what_a_test_says_the_last_line_is_kept() {
         let mut said = Tail::default();
-        assert_eq!(said.last_line(), "");
+        assert_eq!(said.last_line().expose(), "");
         said.write_all(b"first\nno response\r\n\n").expect("writes");
-        assert_eq!(said.last_line(), ": no response");
+        assert_eq!(said.last_line().expose(), "no response");
         said.write_all(&[b'x'; 9999]).expect("writes");
-        assert_eq!(said.last_line().len(), LAST_WORDS + 2);
+        assert_eq!(said.last_line().expose().len(), LAST_WORDS);
     }
 }

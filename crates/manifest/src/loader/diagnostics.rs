@@ -3,9 +3,10 @@
 //! Trees of several files are merged, so a node's `line` holds a *position* here: the number of its file times
 //! [`LINES_PER_FILE`], plus its line. Positions sort in file order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::substitution::Substitution;
 use crate::error::{Fault, Problem};
 
 /// More than a file of [`crate::MAX_BYTES`] can have.
@@ -53,6 +54,8 @@ pub(super) struct Log {
     muted: BTreeSet<usize>,
     /// Likely causes of errors, reported only if there are errors.
     suspects: Vec<Problem>,
+    /// What variables have changed, by position.
+    substitutions: BTreeMap<usize, Vec<Substitution>>,
     /// Whether a key without effect is an error, because nobody would see a note.
     is_strict: bool,
 }
@@ -113,6 +116,11 @@ impl Log {
         result.map_err(|problem| self.error(problem)).ok()
     }
 
+    /// Keeps what variables have put at a position out of the diagnostics there.
+    pub(super) fn substituted(&mut self, position: usize, substitution: Substitution) {
+        self.substitutions.entry(position).or_default().push(substitution);
+    }
+
     pub(super) fn mute(&mut self, positions: Vec<usize>) {
         self.muted.extend(positions);
     }
@@ -129,6 +137,11 @@ impl Log {
     pub(super) fn finish(mut self) -> Vec<Diagnostic> {
         if self.errors > 0 {
             self.found.extend(self.suspects.drain(..).map(|it| (Severity::Warning, it)));
+        }
+        for (_, problem) in &mut self.found {
+            for substitution in self.substitutions.get(&problem.line).into_iter().flatten() {
+                substitution.undo(problem);
+            }
         }
         self.found.sort_by_key(|(_, problem)| problem.line);
         self.found.dedup();

@@ -140,9 +140,7 @@ fn schedule(node: &Node, path: &str) -> Result<String, Problem> {
 
 fn note_unused_zone(fields: &Section, schedule: &str, zone: &str, log: &mut Log) {
     if !ZonedSchedule::has_zone(schedule) && !["", "UTC", "Etc/UTC"].contains(&zone) {
-        let zone = read::shown(zone);
-        let what =
-            format!("is in UTC, not in the service's TZ; for that, begin it with CRON_TZ={zone}");
+        let what = "is in UTC, not in the service's TZ; for that, begin it with CRON_TZ=ZONE";
         log.note(fields.line, &fields.at("schedule"), what);
     }
 }
@@ -152,7 +150,7 @@ fn health_path(node: &Node, path: &str) -> Result<String, Problem> {
     let is_valid = text.starts_with('/')
         && text.len() <= MAX_HEALTH_PATH
         && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    let invalid = || section::invalid(node, path, "a URL path", "/healthz");
+    let invalid = || section::invalid_private(node, path, "a URL path", "/healthz");
     is_valid.then(|| text.to_owned()).ok_or_else(invalid)
 }
 

@@ -1,10 +1,14 @@
 //! Reads a project's files and combines them into one tree: `-f`, `extends` and `include`.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use flocker_base::Private;
+
 use super::diagnostics::Log;
 use super::section::{self, Section};
+use super::substitution::Substitution;
 use super::{Variables, dotenv, merge, normalize};
 use crate::error::Problem;
 use crate::yaml::{self, Node, Value};
@@ -173,10 +177,27 @@ impl<'a> Files<'a> {
         let line = node.line;
         match &mut node.value {
             Value::Scalar(text) if text.contains('$') && self.expansion <= MAX_EXPANSION => {
-                match interpolate::lenient(text, &|name| all.get(name).cloned()) {
+                let used = RefCell::new(BTreeMap::<&String, &String>::new());
+                let lookup = |name: &str| {
+                    let (name, value) = all.get_key_value(name)?;
+                    used.borrow_mut().insert(name, value);
+                    Some(value.clone())
+                };
+                match interpolate::lenient(text, &lookup) {
                     Ok((value, unset)) => {
                         self.spend(line, value.len());
-                        *text = value;
+                        let result = Private::new(value.clone());
+                        let written = std::mem::replace(text, value);
+                        let mut variables = Vec::new();
+                        // A value that is not in the result, as in `${A:+b}`, needs no copy.
+                        for (name, value) in used.take() {
+                            if !value.is_empty() && text.contains(value.as_str()) {
+                                variables.push((name.clone(), Private::new(value.clone())));
+                            }
+                        }
+                        if !variables.is_empty() {
+                            self.log.substituted(line, Substitution { written, result, variables });
+                        }
                         for name in unset.into_iter().filter(|it| self.unset.insert(it.clone())) {
                             let what =
                                 format!("the variable {name} is not set, and is treated as empty");

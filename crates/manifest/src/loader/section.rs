@@ -244,6 +244,11 @@ pub(super) fn invalid(node: &Node, path: &str, kind: &str, example: &str) -> Pro
         .hint(format!("use a value such as '{example}'"))
 }
 
+/// The same for a key whose value is private.
+pub(super) fn invalid_private(node: &Node, path: &str, kind: &str, example: &str) -> Problem {
+    invalid(&Node { line: node.line, value: Value::Null }, path, kind, example)
+}
+
 /// The error for a reference to a name that `defined` does not have.
 pub(super) fn undefined(
     kind: &str,

@@ -176,8 +176,9 @@ pub(super) fn hosts(node: &Node, path: &str) -> Result<Vec<String>, Problem> {
     }
     for text in section::texts(node, path)? {
         let pair = text.split_once('=').or_else(|| text.split_once(':'));
-        let (name, address) =
-            pair.ok_or_else(|| invalid(node, path, "a host and address", "db=10.0.0.5"))?;
+        let (name, address) = pair.ok_or_else(|| {
+            section::invalid_private(node, path, "a host and address", "db=10.0.0.5")
+        })?;
         found.push(host(name, address));
     }
     Ok(found)

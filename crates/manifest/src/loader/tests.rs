@@ -92,6 +92,22 @@ fn the_shell_wins_over_dotenv_and_that_over_the_default() {
 }
 
 #[test]
+fn a_diagnostic_quotes_the_file_and_not_the_value_of_a_variable() {
+    let long = "hunter2".repeat(20);
+    for keys in
+        ["cpus: '${X}'", "ports: ['80:${X}']", "volumes: ['/a:/a:${X}']", "env_file: '${X}'"]
+    {
+        for value in ["hunter2", "it's hunter2", long.as_str()] {
+            let text = format!("services: {{a: {{image: a, {keys}}}}}");
+            let found = match load_with(&[("compose.yaml", &text)], shell("X", value)) {
+                Ok((_, _, found)) | Err(found) => found.concat(),
+            };
+            assert!(found.contains("${X}") && !found.contains("hunter"), "{keys}: {found}");
+        }
+    }
+}
+
+#[test]
 fn files_as_people_save_them_give_the_same_result() {
     let windows = format!("\u{feff}{}", PANTRY.replace('\n', "\r\n"));
     for dotenv in [

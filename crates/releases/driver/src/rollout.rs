@@ -377,7 +377,7 @@ fn reason_of_many(
 fn awaited(service: &ServiceSpec) -> String {
     let Some(container) = service.engine.container() else { return String::new() };
     let what = match (&service.health_path, &container.check, container.port) {
-        (Some(path), ..) => format!("GET {path}"),
+        (Some(_), ..) => "its health path".to_owned(),
         (_, Some(_), _) => "its health check".to_owned(),
         (.., Some(port @ 1..)) => format!("port {port}"),
         _ => "any port or health check of its image".to_owned(),

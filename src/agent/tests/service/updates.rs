@@ -104,7 +104,7 @@ async fn an_update_that_cannot_start_is_rolled_back() {
         let cluster = deployed(kind).await;
         cluster.up(&file(kind, NO_SUCH_PROGRAM, LONG)).await;
         let error = wait(&cluster).await.expect_err("it failed");
-        assert!(error.message.contains(NO_SUCH_PROGRAM), "{error}");
+        assert!(error.message.contains("cannot run the program"), "{error}");
         assert_eq!(cluster.nodes[0].service("app").command, ["v1"]);
     }
 }

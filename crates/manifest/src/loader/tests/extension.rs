@@ -57,7 +57,7 @@ fn a_services_time_zone_does_not_move_its_schedule() {
         let (project, _, notes) =
             with("image: a, environment: [TZ=Asia/Tokyo]", &format!("schedule: '{schedule}'"))
                 .expect("loads");
-        assert_eq!(notes.concat().contains("CRON_TZ=Asia/Tokyo"), has_note, "{notes:?}");
+        assert_eq!(notes.concat().contains("CRON_TZ=ZONE"), has_note, "{notes:?}");
         let stored = service(&project, "a").engine.options().behaviour().schedule;
         assert_eq!(stored.as_deref(), Some(schedule));
     }
