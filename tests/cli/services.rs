@@ -144,11 +144,18 @@ async fn with_file() -> Agent {
 #[tokio::test]
 async fn a_plan_is_shown_and_its_code_says_whether_it_changes_anything() {
     let agent = with_file().await;
-    let (code, out, err) = agent.run(&["deploy", "tally.yaml", "--plan"]).await;
+    for format in ["table", "json"] {
+        let (code, out, _) = agent.run(&["deploy", "tally.yaml", "--plan", "-o", format]).await;
+        assert_eq!(code, 15);
+        assert!(out.contains("command") && out.contains("(changed, hidden)"), "{out}");
+        assert!(!out.contains("run it"), "{out}");
+    }
+    let (code, out, err) = agent.run(&["deploy", "tally.yaml", "--plan", "--show-values"]).await;
     let text = "leave   volume   v\nchange  service  tally\n                 command: old? → run it\n\
                 1 of 2 would be created or changed; nothing has been applied\n";
     assert_eq!((code, below_project(&out), err.as_str()), (15, text, ""));
-    let (code, out, _) = agent.run(&["deploy", "tally.yaml", "--plan", "--json"]).await;
+    let (code, out, _) =
+        agent.run(&["deploy", "tally.yaml", "--plan", "--json", "--show-values"]).await;
     let document: serde_json::Value = serde_json::from_str(&out).expect("one document");
     assert_eq!((code, &document["schema"]), (15, &"flocker.plan/1".into()));
     assert_eq!(document["changes"][1]["fields"][0]["after"], "run it");
@@ -293,6 +300,16 @@ async fn a_project_is_checked_without_an_agent() {
     let document: serde_json::Value = serde_json::from_str(&out).expect("one document");
     assert_eq!(document["secrets"], serde_json::json!(["key"]));
     assert!(document["deployment"].get("secrets").is_none(), "{out}");
+    let private = "services: {a: {image: a, command: [hunter2], entrypoint: [hunter2], labels: {l: hunter2}, \
+                   environment: {A: hunter2}, healthcheck: {test: hunter2}}}";
+    flocker_base::durable::write_plain(&folder.path().join("p.yaml"), private.as_bytes(), 0o600)
+        .expect("writes");
+    for format in ["table", "json"] {
+        let (code, out, _) = run(&["-f", "p.yaml", "-o", format]).await;
+        assert!(code == 0 && !out.contains("hunter2"), "{out}");
+        let (_, out, _) = run(&["-f", "p.yaml", "-o", format, "--show-values"]).await;
+        assert!(out.contains("hunter2"), "{out}");
+    }
     let (code, out, err) = run(&["-f", "compose.yaml", "-f", "bad.yaml"]).await;
     assert_eq!((code, out.as_str(), err.lines().count()), (10, "", 2), "{err}");
     assert!(err.starts_with("error: bad.yaml:3: services.Web_1.cpus"), "{err}");

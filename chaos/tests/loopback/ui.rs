@@ -30,7 +30,7 @@ async fn run(mesh: &mut Mesh) -> Result<()> {
     let mut page = Browser::start(&mesh.folder().join("chromium")).await?;
     deploy(mesh, "first").await?;
     mesh.nodes()[2].run(&["snapshot", "create", "data"]).await?;
-    let (_plain, [default, _]) = serve(mesh, &[]).await?;
+    let (_plain, [default, _]) = serve(mesh, &["--show-values"]).await?;
     let (_admin, [admin, read_only]) = serve(mesh, &["--admin"]).await?;
 
     page.open(&default).await?;
@@ -48,6 +48,8 @@ async fn run(mesh: &mut Mesh) -> Result<()> {
         page.until("!$('#logs table').textContent.includes('first')").await?;
         ensure!(post(&mut page, DRAIN).await? == status, "{url} is not read-only");
     }
+    page.open(&read_only).await?;
+    page.shows("#logs", "logs can hold passwords").await?;
     page.open(&format!("{admin}0")).await?;
     page.shows("#error", "invalid token").await?;
     page.until("$('main').innerText.trim() === ''").await?;
@@ -78,9 +80,11 @@ async fn act(mesh: &Mesh, page: &mut Browser) -> Result<()> {
     }
     ensure!(mesh.status(2).await?.nodes.iter().all(|node| node.availability.is_active()));
 
-    page.shows("#logs table", &format!("first {MARKUP}")).await?;
+    page.shows("#logs table", "environment.WORD: (hidden)").await?;
     confirm(page, "Roll back db", "revision 1").await?;
-    ensure!(mesh.nodes()[2].run(&["service", "show", "db"]).await?.contains("first <"));
+    ensure!(
+        mesh.nodes()[2].run(&["service", "show", "db", "--show-values"]).await?.contains("first <")
+    );
     confirm(page, "Restart db", "was restarted").await?;
     confirm(page, "Restore data", "branch").await?;
     let before = mesh.master(2).await?;
@@ -123,7 +127,12 @@ async fn timeline_routes_and_graphs(mesh: &Mesh, page: &mut Browser) -> Result<(
     page.click("dialog [autofocus]").await?;
     page.until("!$('dialog')").await?;
     confirm(page, "Roll back project chaos to release 2", "was rolled back to release 2").await?;
-    ensure!(mesh.nodes()[2].run(&["service", "show", "db"]).await?.contains("second <"));
+    ensure!(
+        mesh.nodes()[2]
+            .run(&["service", "show", "db", "--show-values"])
+            .await?
+            .contains("second <")
+    );
     Ok(())
 }
 

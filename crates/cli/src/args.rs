@@ -268,6 +268,18 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// Whether it was given `--show-values`.
+    pub(super) const fn shows_values(&self) -> bool {
+        match self {
+            Self::Deploy(deploy) => deploy.show_values,
+            Self::Rollback(rollback) => rollback.show_values,
+            Self::Service(Service::Show(show)) => show.show_values,
+            Self::Volume(Volume::One(snapshots::Volume::Show(show))) => show.show_values,
+            Self::Ui(ui) => ui.show_values,
+            _ => false,
+        }
+    }
+
     /// Whether `-p` has a meaning for it.
     pub(super) const fn takes_project(&self) -> bool {
         match self {

@@ -88,6 +88,8 @@ pub(crate) struct Context {
     project: Mutex<Option<Name>>,
     /// Whether instances are counted by their containers' numbers, as in Compose.
     numbers_replicas: bool,
+    /// Whether the output may have private values.
+    shows_values: bool,
 }
 
 impl Context {
@@ -104,7 +106,12 @@ impl Context {
             remote: Mutex::default(),
             project: Mutex::default(),
             numbers_replicas: false,
+            shows_values: false,
         }
+    }
+
+    pub(super) fn showing_values(self, shows_values: bool) -> Self {
+        Self { shows_values, ..self }
     }
 
     /// The same connection, for this project and with plain text as its output.
@@ -254,10 +261,11 @@ impl Context {
 
     /// A client with this deadline, whatever `--timeout` says.
     pub(super) fn client_with(&self, deadline: Duration) -> Client {
-        match self.remote() {
+        let client = match self.remote() {
             Some(remote) => remote.client(deadline),
             None => Client::new(self.socket(), deadline).on_behalf_of(&defaults::caller()),
-        }
+        };
+        client.showing_values(self.shows_values)
     }
 }
 
@@ -287,7 +295,7 @@ pub(crate) async fn service(context: &Context, args: &args::Service) -> Result<(
             context.retain_own(&mut list.services, Kind::Service, |own| own.name.as_str()).await?;
             list_services(context, list)
         }
-        args::Service::Show(one) => services::show(context, one).await,
+        args::Service::Show(show) => services::show(context, &show.one).await,
         args::Service::Logs(args) => services::logs(context, args).await,
         args::Service::Exec(args) => services::exec(context, args).await,
         args::Service::Stats(args) => services::stats(context, args).await,

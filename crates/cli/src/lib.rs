@@ -74,7 +74,8 @@ pub fn main(mut arguments: Vec<OsString>, agent: Option<&'static dyn LocalAgent>
         Ok(parsed) => parsed,
         Err(error) => return not_run(&error, &arguments),
     };
-    let context = Context::new(cli.global, socket == Some(ValueSource::CommandLine));
+    let context = Context::new(cli.global, socket == Some(ValueSource::CommandLine))
+        .showing_values(cli.command.shows_values());
     match run(&context, cli.command, agent) {
         Ok(code) => code,
         Err(Ended::ReaderGone) => ExitCode::from(READER_GONE),

@@ -139,4 +139,7 @@ pub(crate) struct Ui {
     /// Let the page restart, move, drain, roll back and restore, after a confirmation.
     #[arg(long)]
     pub(crate) admin: bool,
+    /// Show logs on the read-only page, and with --admin the private values of revisions.
+    #[arg(long)]
+    pub(crate) show_values: bool,
 }

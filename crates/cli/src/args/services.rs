@@ -73,6 +73,9 @@ pub(crate) struct Deploy {
     /// changes.
     #[arg(long, visible_alias = "dry-run", conflicts_with = "wait")]
     pub(crate) plan: bool,
+    /// With --plan or --check, show private values, such as commands and variables.
+    #[arg(long)]
+    pub(crate) show_values: bool,
     /// Wait until every service is ready and up to date, for 5 minutes or `--timeout`. Fails if an
     /// update is rolled back.
     #[arg(long)]
@@ -105,6 +108,9 @@ pub(crate) struct Rollback {
     /// Only list the revisions.
     #[arg(long, conflicts_with_all = ["to", "data"])]
     pub(crate) list: bool,
+    /// With --list, show private values, such as commands and variables.
+    #[arg(long, requires = "list")]
+    pub(crate) show_values: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -114,7 +120,7 @@ pub(crate) enum Service {
     Ls,
     /// Show a service's location, definition and recent failures.
     #[command(long_about = help::SERVICE_SHOW, after_long_help = help::service_show())]
-    Show(One),
+    Show(Show),
     /// Print a service's logs.
     #[command(long_about = help::SERVICE_LOGS, after_long_help = help::service_logs())]
     Logs(Logs),
@@ -169,6 +175,15 @@ pub(crate) struct Replace {
     /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    pub(crate) one: One,
+    /// Show private values, such as commands and variables.
+    #[arg(long)]
+    pub(crate) show_values: bool,
 }
 
 #[derive(Debug, Args)]

@@ -19,7 +19,7 @@ pub(crate) enum Volume {
     Create(VolumeCreate),
     /// Show a volume's details.
     #[command(long_about = snapshots::VOLUME_SHOW, after_long_help = snapshots::volume_show())]
-    Show(One),
+    Show(Show),
     /// Change a volume's policy while it is in use.
     #[command(long_about = snapshots::VOLUME_SET, after_long_help = snapshots::volume_set())]
     Set(VolumeSet),
@@ -139,6 +139,15 @@ impl Policy {
             ..PolicyDraft::default()
         }
     }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    pub(crate) one: One,
+    /// Show the commands of its snapshot hooks.
+    #[arg(long)]
+    pub(crate) show_values: bool,
 }
 
 #[derive(Debug, Args)]

@@ -198,8 +198,8 @@ pub(crate) async fn volume(context: &Context, command: Volume) -> Result<(), End
             change(context, VolumeRequest::Undelete { volume, name }).await
         }
         Volume::Clone(args) => clone(context, args).await,
-        Volume::Show(One { volume }) => {
-            let volume = context.name_of(&volume, Use::Read).await?;
+        Volume::Show(show) => {
+            let volume = context.name_of(&show.one.volume, Use::Read).await?;
             match ask(context, VolumeRequest::Show { volume }, NOTHING_CHANGED).await? {
                 VolumeReply::Details(details) => {
                     Box::pin(volume_show::run(context, *details)).await

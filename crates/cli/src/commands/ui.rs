@@ -117,7 +117,7 @@ pub(crate) async fn run(context: &Context, args: &Ui) -> Result<(), Ended> {
         output::result(&format!("{url}\n"))?;
         if args.admin {
             output::note(&format!(
-                "It can change the cluster. This one only reads, including logs: {read_only_url}"
+                "It can change the cluster. This one only reads: {read_only_url}"
             ));
         }
     }

@@ -50,8 +50,8 @@ Creates or updates the services, volumes and routes in a file, and reports what 
 changed or left unchanged. Anything not in the file is left alone, and deploying the same file \
 again changes nothing.
 
-With --plan, changes nothing and shows the old and new value of each setting that would change. \
-Values of variables that look like secrets are hidden. With --wait, waits until every service in \
+With --plan, changes nothing and shows each setting that would change. Private values, such as \
+commands and variables, are hidden without --show-values. With --wait, waits until every service in \
 the file is ready, and reports the cause on timeout.
 
 The file is a Compose file, with Flocker's extensions under 'x-flocker'. It is loaded as in \

@@ -21,7 +21,7 @@ pub(crate) fn service_ls() -> String {
 pub(crate) const SERVICE_SHOW: &str = "\
 Shows the details of a service: where and how long it has been running, its volume and replicas, \
 its routes, its definition, and recent start failures and exits on each node that can run it. \
-Values of variables that look like secrets are hidden.";
+Private values, such as commands and variables, are hidden without --show-values.";
 
 pub(crate) fn service_show() -> String {
     page(

@@ -11,6 +11,7 @@ use flocker_access::visible::Visible;
 use flocker_agent::context::barrier;
 use flocker_api::access::DEFAULT_PORT;
 use flocker_api::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use flocker_api::private::Hide as _;
 use flocker_api::{
     ApiError, AttachRequest, BackupStatus, BundleReply, BundleRequest, ClusterNames, ClusterStatus,
     DeployReply, DownRequest, Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported,
@@ -83,6 +84,13 @@ impl Scoped {
         barrier::catch_up(&self.cx).await;
         self.check(|admission| admission.check_request(request))?;
         Box::pin(images::admit(&self.cx, &self.rights, request)).await
+    }
+
+    /// A service's private values are for a token that could also enter it.
+    fn may_see_values(&self, service: &Name) -> bool {
+        let project = self.visible().service(service);
+        project
+            .is_ok_and(|project| self.check(|admission| admission.check_deployed(&project)).is_ok())
     }
 
     fn refusal<T>(&self) -> Result<T, ApiError> {
@@ -289,7 +297,9 @@ impl Operations for Scoped {
                 text: "there is no service".to_owned(),
             }));
         }
-        let mut reply = self.inner.service(request, progress).await?;
+        let shows_values =
+            matches!(&request, ServiceRequest::Show { service } if self.may_see_values(service));
+        let mut reply = self.inner.service(request, progress).await?.hidden_unless(shows_values);
         if let ServiceReply::Stats(stats) = &mut reply {
             stats.instances.retain(|instance| visible.has_service(&instance.service));
         }
@@ -303,7 +313,8 @@ impl Operations for Scoped {
 
     async fn revisions(&self, service: Name) -> Result<RevisionList, ApiError> {
         self.visible().service(&service)?;
-        self.inner.revisions(service).await
+        let shows_values = self.may_see_values(&service);
+        Ok(self.inner.revisions(service).await?.hidden_unless(shows_values))
     }
 
     async fn rollback(

@@ -1,16 +1,20 @@
-//! `flocker deploy --check`: what the files resolve to. It never prints the value of a secret.
+//! `flocker deploy --check`: what the files resolve to. It never prints the value of a secret, and prints
+//! other private values only with `--show-values`.
 
 use std::collections::BTreeMap;
 
 use flocker_api::Schema;
+use flocker_api::private::{Hide, hide_words};
 use flocker_base::Name;
+use flocker_base::private::HIDDEN;
 use flocker_manifest::loader::Build;
 use flocker_manifest::project::Storage;
 use flocker_manifest::route::rules::{self, Rules};
 use flocker_manifest::{Deployment, ServiceDraft};
-use flocker_model::{Endpoints, SecretName};
+use flocker_model::{Endpoints, EngineKind, SecretName};
 use flocker_protocol::definition_size::check_draft_size;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::commands::Context;
 use crate::output::{self, Ended};
@@ -33,6 +37,47 @@ impl Schema for Resolved {
     const SCHEMA: &'static str = "flocker.check/1";
 }
 
+impl Hide for Resolved {
+    fn hide(&mut self) {
+        self.deployment.services.iter_mut().for_each(hide_service);
+        for volume in &mut self.deployment.volumes {
+            let hooks = [&mut volume.policy.before_snapshot, &mut volume.policy.after_snapshot];
+            hooks.into_iter().flatten().for_each(hide_words);
+        }
+        for build in &mut self.builds {
+            hide_words(&mut build.arguments);
+            build.dockerfile.iter_mut().for_each(hide_text);
+        }
+    }
+}
+
+fn hide_service(service: &mut ServiceDraft) {
+    hide_words(&mut service.command);
+    service.environment.values_mut().chain(&mut service.health_path).for_each(hide_text);
+    let EngineKind::Container(container) = &mut service.engine else { return };
+    container.entrypoint.iter_mut().for_each(hide_words);
+    container.user.iter_mut().chain(&mut container.working_dir).for_each(hide_text);
+    if let Some(check) = &mut container.check {
+        hide_words(&mut check.test);
+    }
+    let options = &mut container.options;
+    options.config.values_mut().chain(options.host_config.values_mut()).for_each(hide_texts);
+}
+
+fn hide_text(text: &mut String) {
+    HIDDEN.clone_into(text);
+}
+
+/// Hides every text in a Docker setting, and keeps its keys.
+fn hide_texts(value: &mut Value) {
+    match value {
+        Value::String(text) => hide_text(text),
+        Value::Array(items) => items.iter_mut().for_each(hide_texts),
+        Value::Object(fields) => fields.values_mut().for_each(hide_texts),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
 pub(super) fn show(
     context: &Context,
     project: Option<Name>,
@@ -46,12 +91,16 @@ pub(super) fn show(
         deployment.services.iter().try_for_each(check_draft_size)?;
     }
     let secrets = deployment.secrets.drain(..).map(|secret| secret.name).collect();
-    let resolved = Resolved { project, deployment, storage, secrets, endpoints, builds };
+    let mut resolved = Resolved { project, deployment, storage, secrets, endpoints, builds };
     if context.json() {
-        return output::document(resolved);
+        return output::document(resolved.hidden_unless(context.shows_values));
     }
     if context.quiet() {
         return Ok(());
+    }
+    // The text has no other private value, and reads the rules of routes from the labels.
+    for service in resolved.deployment.services.iter_mut().filter(|_| !context.shows_values) {
+        hide_words(&mut service.command);
     }
     let mut lines: Vec<String> =
         resolved.project.iter().map(|it| format!("project {it}")).collect();

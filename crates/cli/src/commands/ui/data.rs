@@ -1,5 +1,5 @@
 //! The documents that the page reads. Nothing here changes the cluster, and a read-only token gets no
-//! command, variable or secret of a service.
+//! command, variable or secret of a service. It gets logs only with `--show-values`.
 
 use bytes::Bytes;
 use flocker_api::client::Client;
@@ -81,6 +81,10 @@ pub(super) async fn read(context: &Context, path: &str, role: Role) -> Result<By
                 (change.before, change.after) = (None, None);
             }
             json(list)
+        }
+        ("logs", _) if role == Role::Read && !context.shows_values => {
+            Err(ApiError::not_found("logs can hold passwords")
+                .hint("to see them, run 'flocker ui --show-values'"))
         }
         ("logs", [service] | [service, _]) => {
             json(log::tail(client, service.clone(), names.get(1).cloned()).await?)
