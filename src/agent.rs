@@ -80,6 +80,8 @@ use api::AgentOperations;
 use api::access::listener::Listener;
 use api::tokens::TokenContext;
 pub(crate) use in_process::InProcess;
+use maintenance::erasure::RestartToErase;
+use maintenance::node_removal::Standing;
 use maintenance::pool::PoolFailed;
 use peer::rpc_server::RpcServer;
 pub use platform::Platform;
@@ -132,7 +134,7 @@ pub(crate) async fn run_node(
     let why = platform.shutdown.run_until_cancelled(agent.wait(options)).await;
     let why = why.unwrap_or(Ok(End::Told));
     // Otherwise systemd would end the process that takes this one's place.
-    if !why.as_ref().is_err_and(anyhow::Error::is::<PoolFailed>) {
+    if !why.as_ref().is_err_and(|error| error.is::<PoolFailed>() || error.is::<RestartToErase>()) {
         node::systemd::notify("STOPPING=1");
     }
     let hand_over = !matches!(why, Ok(End::ParentGone));
@@ -209,6 +211,7 @@ impl Agent {
         let http = bind_http(options.http)?;
         let tls = api.map(Listener::bind).transpose()?;
         let state_dir = StateDir::open(options, &*clock, &mut random).await?;
+        let standing = Standing::at_start(&state_dir, &clock);
         let storage = Storage::open(
             &state_dir.folder,
             options,
@@ -280,8 +283,18 @@ impl Agent {
         let agent =
             Self { cx, guard, address, supervisor, control, founded, storage: shown, pool, site };
         let interfaces = platform.interfaces.clone();
-        let resources =
-            Resources { plane, data, fencing, hooks, operations, socket, tls, http, interfaces };
+        let resources = Resources {
+            plane,
+            data,
+            fencing,
+            hooks,
+            operations,
+            socket,
+            tls,
+            http,
+            interfaces,
+            standing,
+        };
         Ok((agent, resources))
     }
 
@@ -331,6 +344,7 @@ impl Agent {
             }
             failed = maintenance::pool::recover(&self.cx, self.pool.clone()) => bail!(failed),
             failed = maintenance::pool_loss::watch(&self.cx, self.site.as_ref()) => bail!(failed),
+            () = self.cx.removed.until_restart() => bail!(RestartToErase),
             ended = &mut control.ended => match ended {
                 Ok(Ok(())) | Err(_) => bail!("the control plane has stopped"),
                 Ok(Err(error)) => return Err(error),

@@ -10,6 +10,7 @@ use flocker_protocol::config::{ApiListener, UpOptions};
 use flocker_protocol::map_repair::MapRepaired;
 use flocker_replicate::btrfs::PoolError;
 
+use super::maintenance::erasure::RestartToErase;
 use super::maintenance::pool::PoolFailed;
 use super::{Platform, run_node};
 
@@ -35,13 +36,15 @@ impl LocalAgent for InProcess {
         outcome
     }
 
-    /// A pool that has failed, or cannot be mounted yet after that, needs a new process.
+    /// A pool that has failed, or cannot be mounted yet after that, needs a new process. So does a removed node.
     fn restart_variable(&self, error: &anyhow::Error) -> Option<(&'static str, String)> {
         let cannot_mount =
             matches!(error.downcast_ref(), Some(PoolError::Refused { action: "mount", .. }));
+        let needs_restart =
+            error.is::<RestartToErase>() || (cannot_mount && PoolFailed::restarts() > 0);
         let restarts = match error.downcast_ref::<PoolFailed>() {
             Some(failed) => failed.restarts,
-            None if cannot_mount && PoolFailed::restarts() > 0 => PoolFailed::restarts(),
+            None if needs_restart => PoolFailed::restarts(),
             None => return None,
         };
         Some((PoolFailed::RESTARTS, restarts.to_string()))

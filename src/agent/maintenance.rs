@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) mod clock_drift;
 pub(crate) mod disk_health;
+pub(crate) mod erasure;
 pub(crate) mod event_history;
 #[cfg(target_env = "gnu")]
 pub(crate) mod heap;

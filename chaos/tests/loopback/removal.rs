@@ -1,6 +1,6 @@
 //! Nodes that are removed from the cluster, as real processes over real sockets: one while it lives
 //! and is a volume's master, one while it is down and comes back. It is refused everywhere, stops its
-//! services, keeps its data, can't come back as itself, and can as a new node, with a token for
+//! services, erases its secrets, keeps its data, can't come back as itself, and can as a new node, with a token for
 //! exactly one that another node must not redeem.
 
 use std::net::SocketAddr;
@@ -9,19 +9,23 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use flocker::api::{
-    ErrorCode, EventQuery, NodeList, NodeRemove, NodeState, Severity, Status, TokenCreate,
-    TokenState,
+    ErrorCode, EventQuery, ExportRequest, NodeList, NodeRemove, NodeState, Severity, Status,
+    TokenCreate, TokenState, VolumeEdit, VolumeReply, VolumeRequest,
 };
-use flocker_base::{Clock as _, SystemClock};
-use flocker_chaos::harness::mesh::{Mesh, PATIENCE, live, running_on, since};
+use flocker_base::{Clock as _, Name, SystemClock};
+use flocker_chaos::harness::mesh::{Mesh, PATIENCE, VOLUME, live, running_on, since};
 use flocker_chaos::say;
 use flocker_gossip::identity::NodeIdentity;
 use flocker_quic::{Endpoint, EndpointConfig, REMOVED};
+
+use crate::secrets::nowhere_in;
 
 const NODES: [(&str, &str); 3] = [("eu-1", "eu"), ("eu-2", "eu"), ("us-1", "us")];
 const EU_2: usize = 1;
 const US_1: usize = 2;
 const HOUR: u64 = 3_600_000;
+/// The value of a service's variable.
+const PASSWORD: &str = "correct-horse-battery";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_is_refused_stops_and_joins_as_new() {
@@ -34,10 +38,69 @@ async fn a_removed_node_is_refused_stops_and_joins_as_new() {
 
 async fn all(mesh: &mut Mesh) -> Result<()> {
     mesh.deploy(Duration::from_millis(500)).await?;
+    add_private_value(mesh).await?;
     while_it_lives_and_is_master(mesh).await?;
     back_as_new(mesh).await?;
     while_it_is_down(mesh).await?;
     mesh.judge_logs()
+}
+
+/// Adds a service with a variable, names a snapshot, and waits until every map has both.
+async fn add_private_value(mesh: &Mesh) -> Result<()> {
+    let file = format!(
+        "services:
+  waiter:
+    command: [sleep, '9999']
+    environment: {{ANY: {PASSWORD}}}
+    x-flocker: {{engine: process}}
+"
+    );
+    let deployment = flocker::manifest::parse("chaos", file.as_bytes(), &|_| None)
+        .map_err(|fault| anyhow::anyhow!("{fault:?}"))?;
+    let client = mesh.nodes()[0].client();
+    client.deploy(deployment).await?;
+    let volume = Name::new(VOLUME)?;
+    let naming = VolumeEdit::NameSnapshot { volume, snapshot: None, name: "monday".to_owned() };
+    client.edit_volume(&naming, |_| {}).await?;
+    let began = SystemClock.boot();
+    for (at, node) in mesh.nodes().iter().enumerate() {
+        while nowhere_in(&node.state_dir(), PASSWORD.as_bytes()).is_ok()
+            || !has_named_snapshot(mesh, at).await?
+        {
+            ensure!(since(began) < flocker_chaos::millis(PATIENCE), "{} lacks them", node.name());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    Ok(())
+}
+
+async fn has_named_snapshot(mesh: &Mesh, at: usize) -> Result<bool> {
+    let request = VolumeRequest::Snapshots { volume: Name::new(VOLUME)?, most: 1000 };
+    let reply = mesh.nodes()[at].client().volume(&request, |_| {}).await?;
+    let VolumeReply::Snapshots(list) = reply else { bail!("{reply:?}") };
+    let is_there = |nodes: &[Name]| nodes.iter().any(|it| it.as_str() == mesh.nodes()[at].name());
+    let mut own = list.snapshots.iter().filter(|snapshot| is_there(&snapshot.nodes));
+    Ok(own.any(|snapshot| snapshot.labels.iter().any(|label| label == "monday")))
+}
+
+fn identity(mesh: &Mesh, at: usize) -> Result<NodeIdentity> {
+    NodeIdentity::load(&mesh.nodes()[at].state_dir())?.context("it has no identity")
+}
+
+/// Waits until the node says that it has erased its secrets, and checks that and its volume.
+async fn has_erased(mesh: &Mesh, gone: usize, former: &NodeIdentity) -> Result<()> {
+    mesh.until(gone, PATIENCE, "the removed node has erased its secrets", |status| {
+        says_removed(status) && status.attention[0].text.contains("variables are erased")
+    })
+    .await?;
+    let node = &mesh.nodes()[gone];
+    nowhere_in(&node.state_dir(), former.authority().key_der())?;
+    nowhere_in(&node.state_dir(), PASSWORD.as_bytes())?;
+    let directory = tempfile::tempdir()?;
+    let into = directory.path().join("export");
+    let request = ExportRequest { volume: Name::new(VOLUME)?, branch: None, into };
+    node.client().export(&request, |_| {}).await.context("its volume is not readable")?;
+    Ok(())
 }
 
 async fn nodes(mesh: &Mesh, at: usize) -> Result<NodeList> {
@@ -69,6 +132,7 @@ async fn while_it_lives_and_is_master(mesh: &mut Mesh) -> Result<()> {
     let text = format!("{refused:#}");
     ensure!(text.contains("is still up") && text.contains("master of volume data"), "{text}");
     let marks: Vec<_> = mesh.nodes().iter().map(|n| n.log().mark()).collect();
+    let former = identity(mesh, gone)?;
     let began = SystemClock.boot();
     remove(mesh, other, &master, true).await?;
     for peer in (0..NODES.len()).filter(|n| *n != gone) {
@@ -91,8 +155,10 @@ async fn while_it_lives_and_is_master(mesh: &mut Mesh) -> Result<()> {
     }
     let took = SystemClock.boot().saturating_since(began);
     for peer in (0..NODES.len()).filter(|n| *n != gone) {
-        is_refused_on_both_ports(mesh, peer, gone).await?;
+        is_refused_on_both_ports(mesh, peer, &former).await?;
     }
+    has_erased(mesh, gone, &former).await?;
+    ensure!(has_named_snapshot(mesh, gone).await?, "its snapshot has lost its name");
     mesh.until(gone, PATIENCE, "the removed node says so and runs nothing", |s| {
         says_removed(s) && s.services.iter().all(|x| x.pid.is_none())
     })
@@ -105,17 +171,15 @@ async fn while_it_lives_and_is_master(mesh: &mut Mesh) -> Result<()> {
     mesh.node_mut(gone)?.stop().await?;
     mesh.node_mut(gone)?.start(None)?;
     mesh.node_mut(gone)?.wait_until_up().await?;
-    mesh.until(gone, PATIENCE, "it says so after a restart, and runs nothing", says_removed)
-        .await?;
+    has_erased(mesh, gone, &former).await?;
     say(&format!("removal: {master}, live and master, was replaced after {} ms", took.as_millis()));
     mesh.node_mut(gone)?.stop().await.map(drop)
 }
 
-/// Knocks at the node's ports with what identifies the removed one, whose process still runs.
-async fn is_refused_on_both_ports(mesh: &Mesh, peer: usize, removed: usize) -> Result<()> {
-    let own = |at: usize| NodeIdentity::load(&mesh.nodes()[at].state_dir());
-    let identity = own(removed)?.context("its identity")?.to_quic();
-    let to = own(peer)?.context("the peer's identity")?.store();
+/// Knocks at the node's ports with a copy of the removed node's identity.
+async fn is_refused_on_both_ports(mesh: &Mesh, peer: usize, former: &NodeIdentity) -> Result<()> {
+    let to = identity(mesh, peer)?.store();
+    let identity = former.to_quic();
     let node = &mesh.nodes()[peer];
     let from = SocketAddr::from((node.control().ip(), 0));
     for (config, at) in
@@ -169,7 +233,7 @@ async fn back_as_new(mesh: &mut Mesh) -> Result<()> {
     let line = format!("{token}@{}", mesh.nodes()[elsewhere].control());
 
     let state = mesh.nodes()[gone].state_dir();
-    std::fs::remove_file(state.join("identity")).context("its identity")?;
+    std::fs::remove_file(state.join("removed")).context("the record of its removal")?;
     refused(mesh, gone, &line, "was removed from this cluster").await?;
 
     std::fs::rename(&state, state.with_extension("removed")).context("its state folder")?;
@@ -215,6 +279,7 @@ async fn refused(mesh: &mut Mesh, node: usize, join: &str, why: &str) -> Result<
 async fn while_it_is_down(mesh: &mut Mesh) -> Result<()> {
     let gone = if mesh.master(0).await? == EU_2 { US_1 } else { EU_2 };
     let name = mesh.nodes()[gone].name().to_owned();
+    let former = identity(mesh, gone)?;
     mesh.node_mut(gone)?.kill().await?;
     mesh.until(0, PATIENCE, "it is suspected", |s| live(s) == 2).await?;
     remove(mesh, 0, &name, true).await?;
@@ -224,7 +289,7 @@ async fn while_it_is_down(mesh: &mut Mesh) -> Result<()> {
     let mark = mesh.nodes()[gone].log().mark();
     mesh.node_mut(gone)?.start(None)?;
     mesh.node_mut(gone)?.wait_until_up().await?;
-    mesh.until(gone, PATIENCE, "it heard from its peers that it was removed", says_removed).await?;
+    has_erased(mesh, gone, &former).await?;
     let log = mesh.nodes()[gone].log().since(mark)?;
     ensure!(log.contains("a peer refused this node: it was removed from the cluster"), "{log}");
     for peer in (0..NODES.len()).filter(|n| *n != gone) {

@@ -143,7 +143,7 @@ async fn says(mesh: &Mesh, node: usize, value: &str) -> Result<()> {
 }
 
 /// No file below this folder has these bytes in it. Agents that run replace files all the time.
-fn nowhere_in(folder: &Path, value: &[u8]) -> Result<()> {
+pub(crate) fn nowhere_in(folder: &Path, value: &[u8]) -> Result<()> {
     let is_gone = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     let entries = match std::fs::read_dir(folder) {
         Err(error) if is_gone(&error) => return Ok(()),

@@ -13,6 +13,7 @@ pub mod data_thread;
 pub mod detour;
 pub mod disk_activity;
 pub mod docker;
+pub mod erasure;
 mod external_ca;
 pub mod host_paths;
 pub mod image_store;

@@ -425,6 +425,14 @@ pub trait Engine: Send + Sync {
     /// for a thread that may.
     fn remove_logs(&self, _known: &BTreeSet<ServiceId>, _now: WallTime) {}
 
+    /// Erases the secrets, records and containers of its services, for a node that will never run one again.
+    ///
+    /// # Errors
+    /// What is left, and why. Another call may succeed.
+    async fn erase(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     /// What the service takes of its machine.
     ///
     /// # Errors

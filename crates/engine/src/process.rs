@@ -40,6 +40,7 @@ mod attach;
 mod config;
 mod cut_off;
 mod docker_stops;
+mod erasure;
 mod exec;
 mod layers;
 mod logs;
@@ -491,6 +492,10 @@ impl Engine for ProcessEngine {
         if let Err(error) = logs::remove(&self.inner, known, now) {
             tracing::warn!("cannot remove the logs of deleted services: {error}");
         }
+    }
+
+    async fn erase(&self) -> Result<(), String> {
+        Box::pin(erasure::erase(&self.inner)).await
     }
 
     async fn disk_bytes(&self, service: ServiceId) -> u64 {

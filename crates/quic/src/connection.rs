@@ -200,13 +200,15 @@ impl Connection {
         self.quic.close_reason().is_some()
     }
 
-    /// Whether the peer ended it because this node is not, or no longer, of its cluster.
+    /// Whether the peer ended it because this node was removed from its cluster. The same code also refuses an unfit
+    /// certificate, so the reason must say so, as that of every release does.
     #[must_use]
     pub fn refused_as_no_member(&self) -> bool {
         let no_member = VarInt::from(CloseCode::NotAMember);
         matches!(
             self.quic.close_reason(),
             Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == no_member
+                && close.reason.starts_with(b"this node was removed from the cluster")
         )
     }
 

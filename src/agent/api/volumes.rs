@@ -39,7 +39,9 @@ pub(crate) async fn run(
     request: VolumeRequest,
     progress: mpsc::Sender<Progress>,
 ) -> Result<VolumeReply, ApiError> {
-    lookup::require_member(cx)?;
+    if !is_reading(&request) {
+        lookup::require_member(cx)?;
+    }
     let done = match request {
         VolumeRequest::Create { volume, policy } => create(cx, volume, policy).await?,
         VolumeRequest::Set { volume, policy, dry_run } => set(cx, &volume, policy, dry_run).await?,
@@ -101,6 +103,21 @@ pub(crate) async fn run(
         }
     };
     Ok(VolumeReply::Changed(done))
+}
+
+/// Whether a request changes no volume, so that a removed node serves it too.
+const fn is_reading(request: &VolumeRequest) -> bool {
+    matches!(
+        request,
+        VolumeRequest::Show { .. }
+            | VolumeRequest::Branches { .. }
+            | VolumeRequest::Snapshots { .. }
+            | VolumeRequest::Diff { .. }
+            | VolumeRequest::Browse { .. }
+            | VolumeRequest::Mount { .. }
+            | VolumeRequest::Unmount { .. }
+            | VolumeRequest::Restore { into: Some(_), .. }
+    )
 }
 
 async fn create(

@@ -1,14 +1,16 @@
 //! Acts on the removal of a node. Other nodes close their connections to it and forget its
-//! addresses. The removed node stops its services and releases its leases; it keeps its data and
-//! its local API.
+//! addresses. The removed node erases its keys, stops its services, releases its leases, and restarts
+//! its agent, which erases the rest. It keeps its data and its local API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::Context;
-use flocker_agent::node::removed::Refused;
-use flocker_base::StoreId;
+use flocker_agent::node::erasure::FormerCluster;
+use flocker_agent::node::removed::{Erasure, Refused};
+use flocker_agent::node::state_dir::StateDir;
+use flocker_base::{Clock, StoreId};
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
 use flocker_gossip::model::Removal;
@@ -16,7 +18,10 @@ use flocker_moves::context::MoveContext;
 use flocker_moves::migration::evacuate;
 use flocker_quic::Peers;
 use flocker_records::nodes::is_removed;
+use flocker_tasks::spawn_blocking;
 use tokio_util::sync::CancellationToken;
+
+use super::erasure;
 
 /// The longest time between two checks once a node has been removed: gossip may bring its addresses back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -29,6 +34,30 @@ pub(crate) struct NodeRemoval {
     pub(crate) data_peers: Peers,
     pub(crate) book: AddressBookStore,
     pub(crate) refused: Refused,
+    pub(crate) standing: Standing,
+}
+
+/// What the node was when its agent started.
+#[derive(Clone, Debug)]
+pub(crate) enum Standing {
+    /// It had the keys of this cluster.
+    Member(FormerCluster),
+    /// It had erased them. The result is that of erasing its state directory.
+    Removed(Result<(), String>),
+}
+
+impl Standing {
+    /// Erases the state of a removed node. If that fails, the agent still starts, so that its volumes can be read.
+    pub(crate) fn at_start(state_dir: &StateDir, clock: &Arc<dyn Clock>) -> Self {
+        if state_dir.former.is_some() {
+            let erased = erasure::erase_state(state_dir, clock);
+            return Self::Removed(erased.map_err(|why| format!("{why:#}: restart the agent")));
+        }
+        Self::Member(FormerCluster {
+            cluster: state_dir.identity.cluster(),
+            authority: state_dir.identity.authority().fingerprint(),
+        })
+    }
 }
 
 /// Keeps a node that knows of its removal from starting anything. Call it before the controllers run.
@@ -59,9 +88,16 @@ pub(crate) async fn run(this: Arc<NodeRemoval>, stop: CancellationToken) -> anyh
                 tracing::warn!(%error, "cannot record this node's removal; will retry");
             }
         }
+        // The keys go before the services, which may take long to stop. Only a durable record justifies it.
+        let is_due = is_recorded
+            && matches!(*cx.removed.erasure.borrow(), Erasure::Pending | Erasure::Failed(_));
+        let erasure = if is_due { Some(this.erase().await?) } else { None };
         if (is_recorded || cx.removed.is_set()) && !wound_down {
             wound_down = true;
             wind_down(cx).await;
+        }
+        if let Some(erasure) = erasure {
+            report(cx, erasure);
         }
         this.drop_removed(&view)?;
         tokio::select! {
@@ -74,6 +110,25 @@ pub(crate) async fn run(this: Arc<NodeRemoval>, stop: CancellationToken) -> anyh
 }
 
 impl NodeRemoval {
+    /// Erases what this process can.
+    async fn erase(&self) -> anyhow::Result<Erasure> {
+        self.cx.removed.set();
+        Ok(match &self.standing {
+            Standing::Member(former) => {
+                let former = *former;
+                let folder = self.cx.node.state_directory.clone();
+                match spawn_blocking(move || former.leave(&folder)).await? {
+                    Ok(()) => Erasure::NeedsRestart,
+                    Err(why) => Erasure::Failed(format!("{why:#}")),
+                }
+            }
+            Standing::Removed(state) => match self.cx.engine.erase().await.and(state.clone()) {
+                Ok(()) => Erasure::Done,
+                Err(why) => Erasure::Failed(why),
+            },
+        })
+    }
+
     /// Closes what connects this node to removed ones, and forgets where they are.
     fn drop_removed(&self, view: &MapView) -> anyhow::Result<()> {
         let gone = |store: &StoreId| *store != self.cx.me && is_removed(view, *store);
@@ -88,6 +143,19 @@ impl NodeRemoval {
         }
         Ok(())
     }
+}
+
+/// Shows the erasure's state in the status, and logs each change.
+fn report(cx: &Context, erasure: Erasure) {
+    if *cx.removed.erasure.borrow() == erasure {
+        return;
+    }
+    match &erasure {
+        Erasure::Failed(why) => tracing::warn!(why, "the cluster's secrets are not all erased"),
+        Erasure::Done => tracing::info!("erased the cluster's keys, secrets and variables"),
+        Erasure::Pending | Erasure::NeedsRestart => {}
+    }
+    cx.removed.erasure.send_replace(erasure);
 }
 
 fn removed(view: &MapView) -> BTreeSet<StoreId> {

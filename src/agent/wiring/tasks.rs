@@ -27,7 +27,7 @@ use crate::agent::api::access::audit;
 use crate::agent::api::access::listener::{self, Listener};
 use crate::agent::api::{AgentOperations, tokens};
 use crate::agent::features::Features;
-use crate::agent::maintenance::node_removal::{self, NodeRemoval};
+use crate::agent::maintenance::node_removal::{self, NodeRemoval, Standing};
 use crate::agent::peer::data_port::{self, DataPort};
 use crate::agent::{Agent, diagnosis, maintenance, plugin, resumption, telemetry};
 use crate::api::server::{ServerConfig, serve};
@@ -45,6 +45,7 @@ pub(crate) struct Resources {
     pub(crate) http: Option<(SocketAddr, StdListener)>,
     /// Replaces the real ones.
     pub(crate) interfaces: Option<Arc<dyn Interfaces>>,
+    pub(crate) standing: Standing,
 }
 
 impl Agent {
@@ -175,6 +176,7 @@ impl Agent {
             data_peers: peers.clone(),
             book: book.clone(),
             refused: standing.refused.clone(),
+            standing: resources.standing.clone(),
         });
         self.spawn("revocation", move |_, stop| node_removal::run(removal, stop));
         let admission = Arc::clone(&standing.admission);

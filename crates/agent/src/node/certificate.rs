@@ -61,7 +61,7 @@ impl Certificate {
         endpoints: Vec<Endpoint>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let files = options.outside.clone();
+        let files = options.outside.clone().filter(|_| state_dir.former.is_none());
         Self {
             files,
             ..Self::new(state_dir.folder.clone(), state_dir.identity.clone(), endpoints, clock)

@@ -81,6 +81,12 @@ pub async fn start(state_dir: &StateDir, setup: Setup) -> Result<(ControlPlane, 
     let clock = Arc::clone(&setup.clock);
     let map = Map::open_with(state_dir.db.open_map()?, state_dir.db.store_id(), clock, config)?;
     let book = AddressBookStore::open(state_dir.db.database())?;
+    if state_dir.former.is_some() {
+        // No peer accepts its stand-in identity.
+        for store in book.stores() {
+            book.forget(store)?;
+        }
+    }
     book.learn_all(&state_dir.known)?;
     let own = setup.advertised;
     book.learn(state_dir.db.store_id(), &own.controls(), &own.datas())?;

@@ -41,15 +41,35 @@ impl Refused {
 
 /// Whether this node was removed.
 #[derive(Debug, Default)]
-pub struct RemovedFlag(AtomicBool);
+pub struct RemovedFlag {
+    is_set: AtomicBool,
+    pub erasure: watch::Sender<Erasure>,
+}
+
+/// How far a removed node has come in erasing the cluster's keys, secrets and variables.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Erasure {
+    #[default]
+    Pending,
+    /// The keys are erased and the services stopped. A new process does the rest.
+    NeedsRestart,
+    Failed(String),
+    Done,
+}
 
 impl RemovedFlag {
     pub fn set(&self) {
-        self.0.store(true, Ordering::Release);
+        self.is_set.store(true, Ordering::Release);
     }
 
     pub fn is_set(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.is_set.load(Ordering::Acquire)
+    }
+
+    /// Waits until the erasure needs a new process. Cancel safe.
+    pub async fn until_restart(&self) {
+        let mut erasure = self.erasure.subscribe();
+        erasure.wait_for(|erasure| *erasure == Erasure::NeedsRestart).await.ok();
     }
 }
 

@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 use super::address::Advertised;
+use super::erasure::FormerCluster;
 use super::{external_ca, seeds};
 
 const SETTINGS_VERSION: u8 = 1;
@@ -37,6 +38,8 @@ pub struct StateDir {
     pub seeds: Vec<Seed>,
     /// Whether this start made the cluster.
     pub founded: bool,
+    /// Set if the node was removed and has erased its keys. Its identity is then a stand-in.
+    pub former: Option<FormerCluster>,
 }
 
 /// What a node keeps of its command line.
@@ -64,19 +67,26 @@ impl StateDir {
         )?;
         let kept = read_settings(&folder)?;
         let mut settings = settle(options, kept.as_ref())?;
+        if let Some(former) = FormerCluster::load(&folder)? {
+            check_token(options, former.cluster, former.authority)?;
+            return Ok(Self {
+                identity: former.stand_in(db.store_id(), clock.wall())?,
+                folder,
+                db,
+                name: settings.name,
+                region: settings.region,
+                known: Vec::new(),
+                seeds: Vec::new(),
+                founded: false,
+                former: Some(former),
+            });
+        }
         let read = |files| external_ca::read(files, db.store_id(), clock.wall());
         let given = options.outside.as_ref().map(read).transpose()?;
         let found = external_ca::find(&folder, given.as_ref(), db.store_id())?;
         let fresh = found.is_none();
-        if let (Some(identity), Some(text)) = (&found, &options.join) {
-            let to: JoinString = text.parse()?;
-            if to.token.ca != identity.authority().fingerprint() {
-                bail!(
-                    "this node belongs to cluster {}, but the token is for another cluster: omit \
-                     --join, or use another --state-dir for a new node",
-                    identity.cluster().short()
-                );
-            }
+        if let Some(identity) = &found {
+            check_token(options, identity.cluster(), identity.authority().fingerprint())?;
         }
         let (identity, known) = match found {
             Some(identity) => (identity, Vec::new()),
@@ -117,6 +127,7 @@ impl StateDir {
             known,
             seeds,
             founded,
+            former: None,
         })
     }
 
@@ -158,6 +169,20 @@ impl StateDir {
         *settings = Settings { name: joined.name, region: joined.region };
         Ok((joined.identity, joined.known))
     }
+}
+
+/// Refuses a join token that is not for the cluster with this CA.
+fn check_token(options: &UpOptions, cluster: ClusterId, authority: [u8; 32]) -> Result<()> {
+    let Some(text) = &options.join else { return Ok(()) };
+    let to: JoinString = text.parse()?;
+    if to.token.ca != authority {
+        bail!(
+            "this node belongs to cluster {}, but the token is for another cluster: omit \
+             --join, or use another --state-dir for a new node",
+            cluster.short()
+        );
+    }
+    Ok(())
 }
 
 fn settle(options: &UpOptions, kept: Option<&Settings>) -> Result<Settings> {

@@ -57,6 +57,10 @@ pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
 
 /// Deletes the layers on which no container will start, here or elsewhere.
 pub async fn delete_unwanted_layers(cx: &Arc<Context>) -> Result<()> {
+    // A removed node has erased its services' records, and may have the only copy of their files.
+    if cx.removed.is_set() {
+        return Ok(());
+    }
     locked(&cx.services.kept_layers).retain(|_, until| cx.now() < *until);
     let idle = Vec::from_iter(locked(&cx.services.stateless.state).idle_layers.keys().copied());
     for service in idle.into_iter().filter(|service| !is_kept(cx, *service)) {

@@ -35,7 +35,7 @@ pub(crate) fn permanent(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)>
 }
 
 /// All names of a volume's snapshots.
-pub(crate) fn of(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
+pub fn of(view: &MapView, volume: VolumeId) -> Vec<(String, Guid)> {
     [given(view, volume), updates::snapshots(view, volume), restore_points::snapshots(view, volume)]
         .concat()
 }

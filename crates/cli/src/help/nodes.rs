@@ -44,8 +44,8 @@ and the consequences of removing it.";
 pub(crate) const NODE_RM: &str = "\
 Permanently removes a node from the cluster. The other nodes close their connections to it and \
 refuse new ones, the tokens that it created become invalid, and its name is released. The removed \
-node stops its services and reports why, but deletes no data. It cannot rejoin with its old \
-state: to reuse the machine, move its state directory away and join it as a new node.
+node, once it hears of that, stops its services and erases the cluster's keys, secrets and \
+variables. Its volumes stay readable. It cannot rejoin with its old state: to reuse the machine, move its state directory away and join it as a new node.
 
 Use this command for a node that is permanently lost or was stolen. A node that is only down \
 rejoins automatically. To remove a live node, stop its agent first, which moves its services to \
@@ -72,7 +72,7 @@ newest live replica of each volume that has lost its master or its quorum, perma
 those nodes, and waits for the services. If it is interrupted, run it again.
 
 First make sure that the nodes are powered off or cut off from all clients. A removed node stops \
-as soon as it reaches a remaining one, and keeps its data. Never run this on both sides of a \
+as soon as it reaches a remaining one, erases its secrets, and keeps its volumes. Never run this on both sides of a \
 partition: they would become two clusters for good.
 
 A lost member of a database cluster stays down unless --with-members is given, because not every \

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::{connect, no_docker, ours, remove, start_directory, words, writable_layer};
+use super::{connect, no_docker, ours, remove, shared, start_directory, words, writable_layer};
 use crate::Cgroups;
 use crate::cgroup::{self, Cgroup};
 use crate::process::ProcessConfig;
@@ -63,6 +63,26 @@ impl Collector {
             }
             told.notified().await;
         }
+    }
+
+    /// Removes every container, which has its variables, and the volumes that have a share's password.
+    pub(crate) async fn erase(&self) -> Result<(), String> {
+        let client = match connect(&self.socket).await {
+            Ok(client) => client,
+            // No container has ever run here.
+            Err(_) if !self.layers.exists() => return Ok(()),
+            Err(why) => return Err(why),
+        };
+        let erasing = async {
+            self.clear().await?;
+            let left = ours(&client, &self.guard, None).await;
+            if !left.map_err(|error| no_docker(&self.socket, &error))?.is_empty() {
+                return Err("Docker still has a container of this node".to_owned());
+            }
+            shared::remove_passwords(&client).await.map_err(|error| words(&error))
+        };
+        let erased = tokio::time::timeout(TRY_LIMIT, erasing).await;
+        erased.unwrap_or_else(|_| Err("Docker did not respond in time".to_owned()))
     }
 
     /// The groups that held a container and whose attendant is gone.

@@ -4,10 +4,12 @@
 use std::collections::HashMap;
 
 use bollard::Docker as Client;
+use bollard::errors::Error;
 use bollard::models::{
     HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
     VolumeCreateRequest,
 };
+use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use flocker_model::shared;
 
 use super::shim::Order;
@@ -19,6 +21,9 @@ mod released;
 pub use flocker_model::shared::RemoteVolume;
 pub use probe::run_probe;
 pub use released::{Probe, Shared};
+
+/// What the names of shares' Docker volumes begin with.
+const VOLUME_PREFIX: &str = "flocker-shared-";
 
 /// Fails unless this node has all of a container's shared storage.
 pub(super) async fn check(order: &Order) -> Result<shared::Shared, String> {
@@ -67,10 +72,22 @@ pub(super) async fn prepare(
     Ok(())
 }
 
+/// Removes the Docker volumes of CIFS shares, whose options have a password. Their files are on the server, and stay.
+pub(super) async fn remove_passwords(client: &Client) -> Result<(), Error> {
+    let listed = client.list_volumes(None::<ListVolumesOptions>).await?.volumes;
+    for volume in listed.into_iter().flatten() {
+        let kind = volume.options.get("type").map(String::as_str);
+        if volume.name.starts_with(VOLUME_PREFIX) && matches!(kind, Some("cifs" | "smb3")) {
+            client.remove_volume(&volume.name, None::<RemoveVolumeOptions>).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Docker cannot change a volume's options, so other options get another volume.
 fn docker_name(volume: &RemoteVolume, flags: &str) -> String {
     let hash = blake3::hash(format!("{}\0{}\0{flags}", volume.kind, volume.device).as_bytes());
-    format!("flocker-shared-{}", &hash.to_hex()[..16])
+    format!("{VOLUME_PREFIX}{}", &hash.to_hex()[..16])
 }
 
 fn driver_options(volume: &RemoteVolume, flags: &str) -> HashMap<String, String> {

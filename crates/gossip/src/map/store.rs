@@ -14,10 +14,12 @@ use super::MapError;
 use super::key::RecordKey;
 use super::stamp::Stamp;
 
+mod erasure;
 mod heal;
 mod rows;
 mod salvage;
 
+pub(crate) use erasure::copy_kept;
 pub(super) use heal::drop_damaged;
 pub(super) use rows::Totals;
 use rows::{checksum, damaged, name_of, open};

@@ -9,7 +9,7 @@ use flocker_base::{StoreId, durable};
 use redb::{Database, ReadableDatabase};
 
 use super::{FORMAT, FORMAT_VERSION, META, STORE_ID, StateDb, StoreError, fatal};
-use crate::map::store::{Copied, copy_rows, has_tables, remove_tables};
+use crate::map::store::{Copied, copy_kept, copy_rows, has_tables, remove_tables};
 use crate::map::{Map, MapError};
 
 /// The file's name, in the folder of the store's file.
@@ -99,6 +99,29 @@ impl StateDb {
             None => (!it.whole || named == 0).then_some(u64::MAX),
         });
         Ok(Repaired { file: path, kept, dropped, unnamed, old_file })
+    }
+
+    /// Replaces the map of a removed node with one that only names its volumes, and has these annotations. It is a new
+    /// file, because the free pages of the old one hold earlier values. The files that repairs have kept are deleted.
+    /// The map must not be open.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the disk fails. The map is then either the old one or the new one.
+    pub fn erase_map(&self, keeps_annotation: &dyn Fn(&str) -> bool) -> Result<(), StoreError> {
+        let path = self.map_path();
+        let folder = path.parent().unwrap_or(&path);
+        let prefix = format!("{MAP_FILE}.damaged-");
+        for entry in std::fs::read_dir(folder).map_err(|e| io("list", folder, &e))? {
+            let entry = entry.map_err(|e| io("list", folder, &e))?;
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                std::fs::remove_file(entry.path()).map_err(|e| io("delete", &entry.path(), &e))?;
+            }
+        }
+        let old = self.open_map()?;
+        self.write_new(&path, None)?;
+        let new = Arc::new(open(&new_name(&path), false)?);
+        copy_kept(old, new, keeps_annotation).map_err(|e| fatal_map(&path, &e))?;
+        put_in_place(&path)
     }
 
     fn map_path(&self) -> PathBuf {

@@ -3,7 +3,7 @@
 use flocker_base::{Name, SystemClock, VolumeId, WallTime};
 
 use super::*;
-use crate::map::Edit;
+use crate::map::{Annotation, Edit};
 use crate::model::{Birth, VolumePolicy, VolumeSpec};
 
 fn store(folder: &Path) -> StateDb {
@@ -160,4 +160,39 @@ fn repairing_what_is_whole_changes_nothing() {
     let repaired = db.repair_map().expect("repairs");
     assert_eq!((repaired.kept, repaired.dropped.len(), repaired.unnamed), (10, 0, None));
     assert_eq!(repaired.old_file, None);
+}
+
+#[test]
+fn an_erased_map_names_its_volumes_and_has_no_earlier_value_in_any_page() {
+    const MARK: &str = "correct-horse-battery";
+    let (folder, path) = filled(20);
+    let db = store(folder.path());
+    let map = open_map(&db, db.open_map().expect("opens"));
+    let mut volume = map.view().volumes().next().expect("a volume").spec.clone();
+    volume.id = VolumeId::from_bytes([1; 16]);
+    volume.name = Name::new("hooked").expect("a name");
+    volume.policy.hooks.before = [MARK].map(Into::into).into();
+    volume.policy.hooks.after = [MARK].map(Into::into).into();
+    let set = |key: &str, value: &str| Annotation::set(key.to_owned(), value.into());
+    let annotations = [set("kept", MARK), set("secret", MARK)];
+    map.edit_annotated(&[Edit::PutVolume(volume)], &annotations).expect("edits");
+    map.edit_annotated(&[], &[set("kept", "monday")]).expect("edits");
+    drop(map);
+    let repaired = free_name(&path);
+    std::fs::copy(&path, &repaired).expect("copies");
+    let has_mark = || {
+        let bytes = std::fs::read(&path).expect("reads");
+        bytes.windows(MARK.len()).any(|part| part == MARK.as_bytes())
+    };
+    assert!(has_mark());
+
+    // An interrupted erasure has left this.
+    std::fs::copy(&path, new_name(&path)).expect("copies");
+    for _ in 0..2 {
+        db.erase_map(&|key| key == "kept").expect("erases");
+        assert!(!has_mark() && !repaired.exists() && !new_name(&path).exists());
+        let view = open_map(&db, db.open_map().expect("opens")).view();
+        assert_eq!(view.volumes().count(), 21);
+        assert_eq!(view.annotation("kept"), Some(b"monday".as_slice()));
+    }
 }
