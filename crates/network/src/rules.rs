@@ -21,6 +21,7 @@ const MAX_FLOWS_WHEN_CROWDED: u32 = 2048;
 ///
 /// Proxied connections are not tracked. A packet that comes from another node and would leave for one has no
 /// container; a SYN is dropped, because its repetition may find one. Only routers connect to a router's own address.
+/// A connection from Docker's bridge is refused unless the chain `policy` accepts it.
 const FIXED: [(&str, &str); 4] = [
     (
         "raw",
@@ -76,13 +77,13 @@ const FIXED: [(&str, &str); 4] = [
 -A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
 -A FORWARD -m mark --mark 3 -j refuse
 -A FORWARD -i tunnel -o c+ -j ACCEPT
--A FORWARD -i uplink -o c+ -m conntrack --ctstate DNAT -j ACCEPT
 -A FORWARD -o uplink -m conntrack --ctstate INVALID -j DROP
 -A FORWARD -j limit
 -A FORWARD -j policy
 -A FORWARD -m mark --mark 2 ! -o uplink -j ACCEPT
 -A FORWARD -o uplink -j REJECT --reject-with icmp-net-unreachable
 -A FORWARD -j refuse
+-A INPUT -i uplink -j refuse
 -A INPUT -m mark --mark 3 -j refuse
 -A INPUT -d 248.0.0.0/6 -p tcp --syn -j routers
 -A INPUT -i vx+ ! -d 248.0.0.0/6 -j DROP
@@ -254,6 +255,10 @@ impl Rules {
         let only = if is_internal { format!("-d {bridge_gateway} ") } else { String::new() };
         self.policy.push(format!("-i {name} -o uplink -j CONNMARK --set-mark {mark}"));
         self.policy.push(format!("-i {name} -o uplink {only}-j ACCEPT"));
+        // Of all on Docker's bridge, only the node may open a connection.
+        self.policy.push(format!(
+            "-i uplink -o {name} -s {bridge_gateway} -m conntrack --ctstate DNAT -j ACCEPT"
+        ));
     }
 
     fn destination(&mut self, address: Ipv4Addr, id: ServiceId, service: &Service) {
@@ -376,13 +381,30 @@ mod tests {
     use super::*;
     use crate::fuzzing::example::{self, WEB, address};
 
-    #[test]
-    fn an_isolated_container_is_refused_the_uplink_before_any_rule_accepts_it() {
-        let interface: Interface = serde_json::from_value(serde_json::json!({
+    fn interface() -> Interface {
+        serde_json::from_value(serde_json::json!({
             "name": "c1", "index": 1, "address": address(WEB, 0), "bridge": 2,
             "bridge_address": "172.17.0.2", "bridge_gateway": "172.17.0.1",
         }))
-        .unwrap();
+        .unwrap()
+    }
+
+    #[test]
+    fn only_the_node_connects_from_dockers_bridge() {
+        let rules = Rules::of(&example::directory(), &[(interface(), WEB, false)], false);
+        let script = rules.script(None);
+        assert_eq!(
+            Vec::from_iter(script.lines().filter(|rule| rule.contains("-i uplink"))),
+            [
+                "-A INPUT -i uplink -j refuse",
+                "-A policy -i uplink -o c1 -s 172.17.0.1 -m conntrack --ctstate DNAT -j ACCEPT",
+            ]
+        );
+    }
+
+    #[test]
+    fn an_isolated_container_is_refused_the_uplink_before_any_rule_accepts_it() {
+        let interface = interface();
         let internal = Rules::of(&example::directory(), &[(interface.clone(), WEB, true)], false);
         let mut isolated = internal.clone();
         isolated.isolate(&interface);

@@ -1,8 +1,8 @@
 //! Routes the IPv6 address that Docker's bridge gave a container. It leads to the node and outside, and never to
-//! another container of the router.
+//! another container of the router. Only the node can open a connection to it.
 
 use std::io;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 
 use super::Interface;
 use crate::kernel::Namespace;
@@ -11,6 +11,14 @@ use crate::kernel::links::Links;
 /// The router's address on each container's link.
 const NEXT_HOP: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 const DEFAULT: (Ipv6Addr, u8) = (Ipv6Addr::UNSPECIFIED, 0);
+/// The rules before those of the containers. A TCP segment without SYN cannot open a connection, and may belong to
+/// one that is older than the router's connection tracking.
+const FIXED: &str = "\
+*filter
+:FORWARD DROP
+-A FORWARD -i uplink -o c+ -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+-A FORWARD -i uplink -o c+ -p tcp --tcp-flags SYN NONE -j ACCEPT
+";
 
 /// A container's IPv6 configuration on Docker's bridge.
 #[derive(Clone, Copy, Debug)]
@@ -72,11 +80,7 @@ pub(super) async fn install(
 ) -> io::Result<()> {
     // A node without IPv6 needs no ip6tables.
     if !containers.is_empty() {
-        let mut rules = "*filter\n:FORWARD DROP\n-A FORWARD -i uplink -o c+ -j ACCEPT\n".to_owned();
-        rules.extend(containers.iter().map(|(name, address)| {
-            format!("-A FORWARD -i {name} -s {address} -o uplink -j ACCEPT\n")
-        }));
-        router.restore_ipv6_rules(&(rules + "COMMIT\n")).await?;
+        router.restore_ipv6_rules(&rules(containers, node_address_towards)).await?;
     }
     let addresses: Vec<_> = containers.iter().map(|(_, address)| *address).collect();
     let mut links = Links::of(router)?;
@@ -84,5 +88,42 @@ pub(super) async fn install(
         Ok(uplink) => links.set_ndp_proxies(uplink.index, &addresses),
         Err(_) if addresses.is_empty() => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+/// The input of `ip6tables-restore`. `node` gives the address from which the node connects to a container.
+fn rules(containers: &[(String, Ipv6Addr)], node: impl Fn(Ipv6Addr) -> Option<IpAddr>) -> String {
+    let mut rules = FIXED.to_owned();
+    for (name, address) in containers {
+        let outgoing = format!("-A FORWARD -i {name} -s {address} -o uplink -j ACCEPT\n");
+        let incoming = node(*address)
+            .map(|node| format!("-A FORWARD -i uplink -s {node} -o {name} -j ACCEPT\n"));
+        rules.push_str(&outgoing);
+        rules.extend(incoming);
+    }
+    rules + "COMMIT\n"
+}
+
+/// The source address that the node's kernel chooses, which need not be the bridge's gateway. It sends nothing.
+fn node_address_towards(container: Ipv6Addr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((container, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_node_connects_from_dockers_bridge() {
+        let containers = [("c1".to_owned(), "fd00::2".parse().unwrap())];
+        let outgoing = "-A FORWARD -i c1 -s fd00::2 -o uplink -j ACCEPT\n";
+        let incoming = "-A FORWARD -i uplink -s fd00::1 -o c1 -j ACCEPT\n";
+        assert_eq!(
+            rules(&containers, |_| "fd00::1".parse().ok()),
+            format!("{FIXED}{outgoing}{incoming}COMMIT\n")
+        );
+        assert_eq!(rules(&containers, |_| None), format!("{FIXED}{outgoing}COMMIT\n"));
     }
 }
