@@ -4,6 +4,7 @@ pub(crate) mod aes_ctr;
 pub(crate) mod extensions;
 pub(crate) mod kex;
 pub(crate) mod key;
+pub(crate) mod key_options;
 pub(crate) mod packet;
 pub(crate) mod signature;
 pub(crate) mod transport;

@@ -38,6 +38,8 @@ pub(super) async fn serve(mut caller: Client<'_>) -> io::Result<()> {
     let Some(key) = caller.listing.ssh_key.clone() else {
         return Err(io::Error::other("no ssh route on this port has a usable host key"));
     };
+    // As on a published port, the server sees the client's address, so it can apply `from=` to that.
+    caller.origin = caller.origin.clone().published();
     let mut client = Transport::server(key)?;
     let shutdown = caller.shutdown;
     let config = &caller.shared.config;

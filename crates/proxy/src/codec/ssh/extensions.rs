@@ -11,7 +11,12 @@ pub(crate) fn lists_host_keys(payload: &[u8]) -> bool {
 /// string. It keeps two requests from other servers, some of which disconnect on them.
 pub(crate) fn is_withheld_from(server_version: &[u8], payload: &[u8]) -> bool {
     matches!(request_name(payload), Some(b"eow@openssh.com" | b"no-more-sessions@openssh.com"))
-        && !server_version.starts_with(b"SSH-2.0-OpenSSH")
+        && !is_openssh(server_version)
+}
+
+/// Whether this identification string is that of OpenSSH.
+pub(crate) fn is_openssh(version: &[u8]) -> bool {
+    version.starts_with(b"SSH-2.0-OpenSSH")
 }
 
 /// The name of a global or channel request that expects no reply.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use data_encoding::{BASE64, BASE64_NOPAD};
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::wire::{Fields, Put as _};
@@ -15,6 +16,8 @@ pub(crate) const KIND: &str = "ssh-ed25519";
 const BEGIN: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
 const END: &str = "-----END OPENSSH PRIVATE KEY-----";
 const MAGIC: &[u8] = b"openssh-key-v1\0";
+/// Begins the input from which a key is derived. Servers list derived keys, so it must never change.
+const DERIVATION_LABEL: &[u8] = b"flocker ssh derived key\0";
 /// The longest text that is read. A key of this kind has 400 bytes, and a comment.
 const MAX_BYTES: usize = 16 * 1024;
 
@@ -24,6 +27,7 @@ pub struct SshKey {
     pair: Arc<Ed25519KeyPair>,
     /// The public half, as messages have it.
     public: Arc<[u8]>,
+    derivation: Arc<hmac::Key>,
 }
 
 /// Why a text is no key that nodes can prove themselves with.
@@ -76,20 +80,29 @@ impl SshKey {
         let (public, both) = (secret.bytes()?, secret.bytes()?);
         let seed = both.get(..32).filter(|_| check == again).unwrap_or_default();
         Ok(match Ed25519KeyPair::from_seed_and_public_key(seed, public) {
-            Ok(pair) => Ok(Self::new(pair)),
+            Ok(pair) => Ok(Self::new(pair, seed)),
             Err(_rejected) => Err(SshKeyError::Damaged),
         })
     }
 
-    fn new(pair: Ed25519KeyPair) -> Self {
+    fn new(pair: Ed25519KeyPair, seed: &[u8]) -> Self {
         let public = Vec::new().put_bytes(KIND.as_bytes()).put_bytes(pair.public_key().as_ref());
-        Self { pair: Arc::new(pair), public: public.into() }
+        let derivation = Arc::new(hmac::Key::new(hmac::HMAC_SHA256, seed));
+        Self { pair: Arc::new(pair), public: public.into(), derivation }
+    }
+
+    /// The key that stands for this public key of a user, and for no other. It is the same on every node.
+    pub(crate) fn derive(&self, user_key: &[u8]) -> std::io::Result<Self> {
+        let seed = hmac::sign(&self.derivation, &[DERIVATION_LABEL, user_key].concat());
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_ref())
+            .map_err(|_rejected| std::io::Error::other("cannot derive a key"))?;
+        Ok(Self::new(pair, seed.as_ref()))
     }
 
     /// One that everybody knows.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn any() -> Self {
-        Self::new(Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("a key"))
+        Self::new(Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("a key"), &[7; 32])
     }
 
     /// The public half, as messages have it.

@@ -52,6 +52,8 @@ pub(crate) struct Transport {
     versions: [Vec<u8>; 2],
     session: Option<Hash>,
     is_strict: bool,
+    /// Whether [`Self::hear`] returns debug messages, which it otherwise ignores.
+    pub(crate) returns_debug: bool,
     /// What is to be written to the other.
     pub(crate) out: BytesMut,
     /// What waits for new keys.
@@ -84,6 +86,7 @@ impl Transport {
             versions: VERSIONS.map(<[u8]>::to_vec),
             session: None,
             is_strict: false,
+            returns_debug: false,
             out,
             waiting: Vec::new(),
             waiting_bytes: 0,
@@ -201,6 +204,7 @@ impl Transport {
                     self.opener.sequence = 0;
                 }
             }
+            message::DEBUG if self.returns_debug => return Ok(Some(message)),
             // Before keys are agreed upon, anybody on the way could have put them in.
             message::IGNORE | message::DEBUG | message::UNIMPLEMENTED
                 if self.session.is_some() || !self.is_strict => {}

@@ -24,6 +24,8 @@ pub(crate) mod message {
     pub(crate) const LOGIN_GOES_ON: u8 = 60;
     pub(crate) const LOGIN_ANSWER: u8 = 61;
     pub(crate) const GLOBAL_REQUEST: u8 = 80;
+    pub(crate) const REQUEST_SUCCEEDED: u8 = 81;
+    pub(crate) const REQUEST_FAILED: u8 = 82;
     pub(crate) const CHANNEL_REQUEST: u8 = 98;
     /// The last of those that concern channels, and other things than the connection itself.
     pub(crate) const LAST_OF_CONNECTION: u8 = 127;

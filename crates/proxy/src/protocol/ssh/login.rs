@@ -1,7 +1,7 @@
 //! SSH user authentication (RFC 4252), decided by the service's server. Passwords and interactive
 //! responses are relayed. A public-key signature is bound to the client's session with this node:
 //! the proxy verifies it, asks the server whether it accepts that key, and only then logs in with
-//! the nodes' key.
+//! a key of its own. The client gets that session only if it keeps the restrictions of the client's key.
 
 use std::io;
 
@@ -9,9 +9,11 @@ use bytes::BytesMut;
 use flocker_base::BootTime;
 
 use super::unknown_users::Attempt;
+use crate::codec::ssh::key::SshKey;
+use crate::codec::ssh::key_options::{KeyOptions, LoginKey, keeps_restrictions};
 use crate::codec::ssh::transport::Transport;
 use crate::codec::ssh::wire::{Fields, Put as _, Reason, disconnect, login_failed, message, wrong};
-use crate::codec::ssh::{key, signature};
+use crate::codec::ssh::{extensions, key, signature};
 use crate::protocol::{Backend, Client, names_of};
 
 /// What can be proved to a server through a node. The others are about the very session that one has with it.
@@ -22,6 +24,8 @@ const CONNECTION: &[u8] = b"ssh-connection";
 const MAX_FAILURES: usize = 6;
 /// How much anybody may say before being in. Servers set narrower limits of their own.
 const MAX_WISHES: usize = 100;
+/// How many messages a server may send after a login, before it answers a request.
+const MAX_REPORTS: usize = 1000;
 
 /// The service's server, once a conversation with it has begun.
 pub(super) struct Server {
@@ -54,6 +58,12 @@ struct Wish<'a> {
     rest: Fields<'a>,
 }
 
+/// A login for a client's key that the server has accepted, wholly or as one of several steps.
+struct Substitution {
+    used: LoginKey,
+    derived: SshKey,
+}
+
 /// A client that wants in.
 pub(super) struct Login<'a, 'b> {
     caller: &'a mut Client<'b>,
@@ -63,6 +73,7 @@ pub(super) struct Login<'a, 'b> {
     /// How the other refused last.
     methods: String,
     failures: usize,
+    substitution: Option<Substitution>,
 }
 
 impl<'a> Wish<'a> {
@@ -79,7 +90,7 @@ impl<'a> Wish<'a> {
 impl<'a, 'b> Login<'a, 'b> {
     pub(super) fn new(caller: &'a mut Client<'b>, client: &'a mut Transport) -> Self {
         let (user, other, methods) = (String::new(), Other::Unasked, METHODS[..2].join(","));
-        Self { caller, client, user, other, methods, failures: 0 }
+        Self { caller, client, user, other, methods, failures: 0, substitution: None }
     }
 
     /// Listens until the client is in, and to what; or until it has left or was refused.
@@ -109,6 +120,9 @@ impl<'a, 'b> Login<'a, 'b> {
             };
             let answer = match answer {
                 Answer::Own(said) => said,
+                Answer::Server(_, said) if said[0] == message::LOGGED_IN => {
+                    self.confirm(said).await?
+                }
                 Answer::Server(attempt, said) => self.learn(attempt, said, since)?,
                 Answer::Nobody(attempt) => self.refuse(attempt).await,
             };
@@ -235,7 +249,8 @@ impl<'a, 'b> Login<'a, 'b> {
     async fn show_key(&mut self, said: &[u8], mut wish: Fields<'_>) -> io::Result<Answer> {
         let failed = Answer::Own(login_failed(&self.methods, false));
         let (is_signed, scheme, shown) = (wish.flag()?, wish.text()?, wish.bytes()?);
-        if !signature::schemes().any(|known| known == scheme) {
+        // The server's report about a further key would be taken for that about the login's key.
+        if self.substitution.is_some() || !signature::schemes().any(|known| known == scheme) {
             return Ok(failed);
         }
         if is_signed {
@@ -251,33 +266,73 @@ impl<'a, 'b> Login<'a, 'b> {
         let answer = self.pass_on(Attempt::Key, &question).await;
         match &answer {
             Answer::Server(_, said) if is_signed && said[0] == message::LOGIN_GOES_ON => {
-                self.vouch().await
+                self.vouch(shown).await
             }
             _ => Ok(answer),
         }
     }
 
-    /// Logs in with the nodes' own key, in the place of one that the server takes.
-    async fn vouch(&mut self) -> io::Result<Answer> {
-        let (Other::Server(server), Some(own)) = (&self.other, self.caller.listing.ssh_key.clone())
+    /// Logs in for a key that the server accepts: with the key derived from it, or else with the cluster's key.
+    async fn vouch(&mut self, user_key: &[u8]) -> io::Result<Answer> {
+        let (Other::Server(server), Some(cluster)) =
+            (&self.other, self.caller.listing.ssh_key.clone())
         else {
             return Err(io::Error::other("no server to log in to"));
         };
-        let wish = key_wish(&self.user, true, key::KIND, own.public());
-        let signed = Vec::new().put_bytes(server.transport.session()).put(&wish);
-        let answer = self.pass_on(Attempt::Key, &wish.put_bytes(&own.sign(&signed))).await;
-        let shared = &self.caller.shared;
-        if let Answer::Server(_, said) = &answer
-            && said[0] == message::LOGIN_FAILED
-            && said.last() == Some(&0)
-            && let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot())
-        {
-            let (user, line) = (self.user.escape_debug(), own.line());
-            let text = "a service accepts a user's key but not the nodes' key: add this line to \
-                its authorized_keys";
-            tracing::warn!(%user, line, held_back, "{text}");
+        let derived = cluster.derive(user_key)?;
+        let with_derived = server.signed_login(&self.user, &derived);
+        // No other server says whether the user's key has restrictions.
+        let with_cluster = server.is_openssh().then(|| server.signed_login(&self.user, &cluster));
+        let mut used = LoginKey::Derived;
+        let mut answer = self.pass_on(Attempt::Key, &with_derived).await;
+        if let Some(request) = with_cluster.filter(|_| answer.is_refusal()) {
+            used = LoginKey::Cluster;
+            answer = self.pass_on(Attempt::Key, &request).await;
+        }
+        if answer.is_refusal() {
+            let text = self.ask_for_derived_key(&derived) + "\r\n";
+            self.client.say(&vec![message::BANNER].put_bytes(text.as_bytes()).put_bytes(b""))?;
+        } else {
+            self.substitution = Some(Substitution { used, derived });
         }
         Ok(answer)
+    }
+
+    /// Passes on the server's news of a login, unless the session could do more than the client's key may.
+    async fn confirm(&mut self, logged_in: Vec<u8>) -> io::Result<Vec<u8>> {
+        let (Other::Server(server), Some(Substitution { used, derived })) =
+            (&mut self.other, self.substitution.take())
+        else {
+            return Ok(logged_in);
+        };
+        let reports = server.key_reports().await?;
+        if keeps_restrictions(&reports, used) {
+            return Ok(logged_in);
+        }
+        Ok(disconnect(Reason::Application, &self.ask_for_derived_key(&derived)))
+    }
+
+    /// Logs which key the server must list, and returns the same request for the client.
+    fn ask_for_derived_key(&self, derived: &SshKey) -> String {
+        let shared = &self.caller.shared;
+        let line = derived.line();
+        if let Some(held_back) = shared.log_limit.allow(shared.context.clock.boot()) {
+            let user = self.user.escape_debug();
+            let text = "refused a user's SSH key: add this derived key to the service's \
+                authorized_keys, with the same options as the user's key";
+            tracing::warn!(%user, line, held_back, "{text}");
+        }
+        format!(
+            "flocker: to use your key on this route, the server must also list this key, with the \
+             same options as yours: {line}"
+        )
+    }
+}
+
+impl Answer {
+    /// Whether the server has refused an attempt, and not merely asked for a further step.
+    fn is_refusal(&self) -> bool {
+        matches!(self, Self::Server(_, said) if matches!(said[..], [message::LOGIN_FAILED, .., 0]))
     }
 }
 
@@ -289,6 +344,42 @@ fn key_wish(user: &str, is_signed: bool, scheme: &str, key: &[u8]) -> Vec<u8> {
 }
 
 impl Server {
+    fn is_openssh(&self) -> bool {
+        extensions::is_openssh(self.transport.server_version())
+    }
+
+    /// The request that logs a user in with this key.
+    fn signed_login(&self, user: &str, own: &SshKey) -> Vec<u8> {
+        let request = key_wish(user, true, key::KIND, own.public());
+        let signed = Vec::new().put_bytes(self.transport.session()).put(&request);
+        request.put_bytes(&own.sign(&signed))
+    }
+
+    /// Collects what OpenSSH reports after a login. Its answer to a request marks the end of the reports.
+    async fn key_reports(&mut self) -> io::Result<Vec<KeyOptions>> {
+        let mut reports = Vec::new();
+        if !self.is_openssh() {
+            return Ok(reports);
+        }
+        self.transport.trust();
+        self.transport.returns_debug = true;
+        let request = vec![message::GLOBAL_REQUEST].put_bytes(b"keepalive@openssh.com").put(&[1]);
+        self.transport.say(&request)?;
+        for _ in 0..MAX_REPORTS {
+            let said = self.transport.next(&mut self.reached.side).await?;
+            match said[0] {
+                message::DEBUG => reports.extend(KeyOptions::read(&said)),
+                message::REQUEST_SUCCEEDED | message::REQUEST_FAILED => {
+                    self.transport.returns_debug = false;
+                    return Ok(reports);
+                }
+                _ if extensions::lists_host_keys(&said) => {}
+                _ => break,
+            }
+        }
+        Err(wrong("unexpected response from the server"))
+    }
+
     /// Comes to where users are asked for.
     async fn greet(&mut self) -> io::Result<()> {
         self.transport.say(&vec![message::SERVICE_REQUEST].put_bytes(LOGIN_SERVICE))?;

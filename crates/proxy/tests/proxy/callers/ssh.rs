@@ -19,6 +19,7 @@ use super::called;
 use crate::harness::{Mesh, Node, SERVICE, Stopwatch, config, epoch, eventually, raw, raw_backend};
 
 mod device;
+mod restrictions;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "open sesame";
