@@ -209,7 +209,8 @@ fn write(path: &Path, secret: &SecretFile) -> io::Result<()> {
     if secret.uid.is_some() || secret.gid.is_some() {
         rustix::fs::fchown(&file, secret.uid.map(Uid::from_raw), secret.gid.map(Gid::from_raw))?;
     }
-    file.set_permissions(Permissions::from_mode(secret.mode))
+    // A request may name any owner and mode, so set-id bits would let it make a program that runs as root.
+    file.set_permissions(Permissions::from_mode(secret.mode & 0o777))
 }
 
 #[cfg(test)]
@@ -271,5 +272,14 @@ mod tests {
         assert_eq!(fs::read(folder.join("kept")).expect("is there"), b"hunter3");
         secrets.forget(first.service);
         assert_eq!(fs::read_dir(&secrets.folders[0]).expect("lists").count(), 0);
+    }
+
+    #[test]
+    fn a_secret_gets_no_set_id_bits() {
+        let state = tempfile::tempdir().expect("folder");
+        let path = state.path().join("key");
+        let secret = SecretFile { mode: 0o6750, ..launch(&["key"]).secrets.remove(0) };
+        write(&path, &secret).expect("writes");
+        assert_eq!(fs::metadata(path).expect("exists").mode() & 0o7777, 0o750);
     }
 }

@@ -1,5 +1,8 @@
 //! `secrets`: their definitions, their values, and the files in which a service finds them.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use flocker_model::SecretUse;
 
 use super::diagnostics::Log;
@@ -14,8 +17,38 @@ use crate::{ManifestError, SecretDraft, SecretSource, read};
 pub(super) const MAX_SECRETS: usize = 256;
 /// The directory of a container's secrets, unless their target is absolute.
 const DIRECTORY: &str = "/run/secrets";
-/// As in Compose, every user of the container may read them.
-const DEFAULT_MODE: u32 = 0o444;
+
+/// A secret's owner and mode, where the service names none.
+#[derive(Clone, Copy)]
+struct Ownership {
+    uid: Option<u32>,
+    gid: Option<u32>,
+    mode: u32,
+}
+
+impl Ownership {
+    /// As in Compose, a secret without a file belongs to root, and every user of the container may read it.
+    const DEFAULT: Self = Self { uid: None, gid: None, mode: 0o444 };
+
+    /// That of the secret's file, which Compose would mount. Docker Desktop lets every user of a container read such
+    /// a mount, and the ids of a Mac mean nothing on a node, so only a file on Linux counts.
+    fn of_file(definition: &Node, is_container: bool) -> Option<Self> {
+        let path = Path::new(definition.get("file")?.as_str()?);
+        // Only a project's paths are absolute by now. A lone file's directory is not known here.
+        if cfg!(not(target_os = "linux")) || path.is_relative() {
+            return None;
+        }
+        let found = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        let mode = found.mode() & 0o777;
+        let unless_root = |id: u32| (id != 0).then_some(id);
+        Some(if is_container {
+            Self { uid: unless_root(found.uid()), gid: unless_root(found.gid()), mode }
+        } else {
+            // A process runs as the agent's user, who must own the file and be able to read it.
+            Self { mode: mode | 0o400, ..Self::DEFAULT }
+        })
+    }
+}
 
 /// Reads one entry of the top-level section.
 pub(super) fn define(entry: &Entry, log: &mut Log) -> Option<SecretDraft> {
@@ -96,7 +129,7 @@ pub(super) fn uses(
         let mut fields = Section::open(section::long_form(item, "source"), &path, log);
         let (source, file) = (fields.required("source", log), fields.text("target", log));
         let [uid, gid] = ["uid", "gid"].map(|key| fields.value(key, log, id));
-        let mode = fields.value("mode", log, mode).unwrap_or(DEFAULT_MODE);
+        let mode = fields.value("mode", log, mode);
         fields.finish(log);
         let Some(source) = source else { continue };
         let Some(secret) = log.check(name(&source, line, &path)) else { continue };
@@ -108,7 +141,17 @@ pub(super) fn uses(
             let what = format!("two secrets use the file '{}'", read::shown(&target));
             log.refuse(line, &path, what, "change the 'target' of one of them");
         }
-        uses.push(SecretUse { secret, target, uid, gid, mode });
+        let inherited = defined
+            .get(&source)
+            .and_then(|definition| Ownership::of_file(definition, is_container))
+            .unwrap_or(Ownership::DEFAULT);
+        uses.push(SecretUse {
+            secret,
+            target,
+            uid: uid.or(inherited.uid),
+            gid: gid.or(inherited.gid),
+            mode: mode.unwrap_or(inherited.mode),
+        });
     }
     uses
 }

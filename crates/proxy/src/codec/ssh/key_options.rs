@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn other_messages_are_no_reports() {
-        for message in [debug("Forced command."), vec![message::DEBUG], vec![message::DEBUG, 0, 9]] {
+        for message in [debug("Forced command."), vec![message::DEBUG], vec![message::DEBUG, 0, 9]]
+        {
             assert!(KeyOptions::read(&message).is_none(), "{message:?}");
         }
     }

@@ -95,7 +95,10 @@ fn a_key_is_read_as_it_was_written_and_never_shown() {
 #[test]
 fn a_derived_key_stands_for_one_key_and_never_changes() {
     let derived = |key: &[u8]| own().derive(key).expect("a key").line();
-    assert_eq!(derived(b"anna"), "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJhH8lQXUW6TpTfBj+rh8wK4pXaE7dhwkye/GUXyWofn");
+    assert_eq!(
+        derived(b"anna"),
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJhH8lQXUW6TpTfBj+rh8wK4pXaE7dhwkye/GUXyWofn"
+    );
     assert_ne!(derived(b"anna"), derived(b"ben"));
 }
 
