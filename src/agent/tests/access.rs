@@ -18,6 +18,7 @@ use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 
 mod admission;
 mod audit;
+mod previews;
 mod routes;
 mod streams;
 

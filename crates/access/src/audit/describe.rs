@@ -99,7 +99,7 @@ const PLANS: [(&str, &str); 4] = [
     ("/v1/placement", "dry_run"),
 ];
 /// The flags that are part of an action.
-const FLAGS: [&str; 4] = ["volumes", "data", "force", "remove"];
+const FLAGS: [&str; 5] = ["volumes", "purge", "data", "force", "remove"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Description {

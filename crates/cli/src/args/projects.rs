@@ -185,6 +185,10 @@ pub(crate) struct Down {
     /// Also move the project's volumes to the trash, for a week. Bind mounts keep their data.
     #[arg(short, long)]
     pub(crate) volumes: bool,
+    /// Remove everything of the project that -p names, if it exists: also bind mounts' data, secrets,
+    /// releases and restore points. Its volumes go to the trash, for a week.
+    #[arg(long)]
+    pub(crate) purge: bool,
     /// Do not prompt for confirmation before removing volumes.
     #[arg(short, long)]
     pub(crate) yes: bool,

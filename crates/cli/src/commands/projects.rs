@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use flocker_api::{ApiError, ClusterNames, DownRequest, ServiceState, ServiceStatus};
+use flocker_api::{ApiError, ClusterNames, DownRequest, ErrorCode, ServiceState, ServiceStatus};
 use flocker_base::Name;
 use futures_util::{StreamExt as _, stream};
 
@@ -50,13 +50,24 @@ pub(crate) async fn run(context: &Context, command: Compose) -> Result<(), Ended
 }
 
 async fn down(context: &Context, args: &Down) -> Result<(), Ended> {
-    let (project, _) = context.project().await?;
+    let project = if args.purge {
+        // The directory of a preview's checkout is also that of production.
+        let Scope::Named(project) = context.scope()? else {
+            let error = ApiError::new(ErrorCode::Usage, "--purge needs the project's name");
+            return Err(error.hint("specify it with -p").into());
+        };
+        project
+    } else {
+        context.project().await?.0
+    };
     context.announce(&project)?;
-    if args.volumes && !args.yes {
+    if args.purge && !args.yes {
+        confirm(context, "Remove the project with all its data, secrets and releases?")?;
+    } else if args.volumes && !args.yes {
         confirm(context, "Remove all services, and move their volumes to the trash?")?;
     }
-    let (client, request) =
-        (context.client(CHANGING), DownRequest { project, volumes: args.volumes, purge: false });
+    let client = context.client(CHANGING);
+    let request = DownRequest { project, volumes: args.volumes, purge: args.purge };
     let reply = unless_interrupted(client.down(&request), MAY_GO_ON).await?;
     show_changes(context, reply)
 }

@@ -47,6 +47,7 @@ pub(crate) fn down() -> String {
         &[
             ("Remove the services and keep the data:", "flocker down"),
             ("Also remove the data, without prompting:", "flocker down -p shop --volumes --yes"),
+            ("Remove everything of a preview:", "flocker down -p shop-pr-7 --purge --yes"),
         ],
         &[NoAgent, NotFound, TimedOut, FileMissing, Busy],
     )
@@ -144,7 +145,7 @@ pub(crate) fn cp() -> String {
 
 pub(crate) const ISOLATION: &str = "\
 Shows or lifts the restrictions of a copy that 'backup restore --as', 'backup restore --drill' or \
-'deploy --isolate' has made. Its schedules are off, and its services reach only one another. A \
+'deploy --clone-from' has made. Its schedules are off, and its services reach only one another. A \
 service with access to its node, such as the host network or Docker's socket, cannot start.
 
 After '--lift schedules', jobs run from their next time on. After '--lift network', the containers \

@@ -95,6 +95,13 @@ impl<K: Key, V: Clone + Send + 'static> Family<K, V> {
 }
 
 impl<A: Key, B: Key, V: Clone + Send + 'static> Family<(A, B), V> {
+    /// The changes that remove the entries whose key begins with `first`.
+    pub fn remove_under(&self, view: &MapView, first: &A) -> Vec<Annotation> {
+        let prefix = format!("{}{}/", self.prefix, first.text());
+        let keys = view.annotations(prefix.clone());
+        keys.map(|(key, _)| Annotation::remove(format!("{prefix}{key}"))).collect()
+    }
+
     /// The entries whose key begins with `first`. An unreadable value is `None`.
     pub fn under<'a>(
         &self,

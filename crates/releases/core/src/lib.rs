@@ -21,6 +21,7 @@ pub mod definitions;
 pub mod fates;
 pub mod origins;
 pub mod passes;
+pub mod purge;
 pub mod ran;
 pub mod repetition;
 pub mod restore_points;

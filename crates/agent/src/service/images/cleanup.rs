@@ -9,6 +9,7 @@ use flocker_base::{BootTime, ServiceId, StoreId};
 use flocker_engine::docker::registry::short_name;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ContainerSpec;
+use flocker_protocol::image::PRIVATE_REGISTRY;
 use flocker_records::updates;
 use flocker_releases_core::Retained;
 use tokio_util::sync::CancellationToken;
@@ -32,6 +33,7 @@ struct Used {
     pinned: BTreeMap<String, (ServiceId, Option<String>)>,
     tags: BTreeSet<String>,
     services: BTreeSet<ServiceId>,
+    projects: BTreeSet<String>,
 }
 
 /// A name as Docker lists it.
@@ -58,7 +60,8 @@ pub(super) fn for_each_used(
 
 impl Used {
     fn of(view: &MapView, me: StoreId, retained: &mut Retained) -> Self {
-        let mut used = Self::default();
+        let projects = view.projects().map(|project| project.name.to_string()).collect();
+        let mut used = Self { projects, ..Self::default() };
         for_each_used(view, retained, |service, container| used.add(service, container, me));
         used
     }
@@ -94,11 +97,17 @@ impl Collector {
     }
 
     /// Takes note of a tag in Docker. It is a pin if it ends in its image's id, in a repository that has pins.
+    /// A project's private images go with the project.
     fn found(&mut self, now: BootTime, name: &str, id: &str) {
         let Some((repository, tag)) = name.rsplit_once(':') else { return };
         let is_pin = tag.rsplit('-').next() == id.trim_start_matches("sha256:").get(..12);
         let mut pins = self.used.pinned.keys().filter_map(|pin| pin.rsplit_once(':'));
-        if is_pin && !self.used.tags.contains(name) && pins.any(|(own, _)| own == repository) {
+        let is_ownerless = match Vec::from_iter(repository.split('/'))[..] {
+            [PRIVATE_REGISTRY, project, _, ..] => !self.used.projects.contains(project),
+            _ => false,
+        };
+        let is_ours = is_ownerless || (is_pin && pins.any(|(own, _)| own == repository));
+        if is_ours && !self.used.tags.contains(name) {
             self.unused.entry(name.to_owned()).or_insert((now + UNUSED_GRACE, None));
         }
     }
@@ -214,6 +223,17 @@ mod tests {
         assert!(removed(&mut collector, SEARCH_INTERVAL).is_empty());
         collector.update(START, used(&[("app:2", "b", 2)]));
         assert_eq!(removed(&mut collector, UNUSED_GRACE), ["app:1-aaaaaaaaaaaa"]);
+    }
+
+    #[test]
+    fn a_search_finds_the_private_images_of_projects_that_are_gone() {
+        let mut collector = Collector::default();
+        let projects = ["shop".to_owned()].into();
+        collector.update(START, Used { projects, ..used(&[("flocker.invalid/old/used", "a", 2)]) });
+        for name in ["shop/web", "old/web", "old/used", "ambassador"] {
+            collector.found(START, &format!("flocker.invalid/{name}:latest"), "sha256:0");
+        }
+        assert_eq!(removed(&mut collector, UNUSED_GRACE), ["flocker.invalid/old/web:latest"]);
     }
 
     #[test]

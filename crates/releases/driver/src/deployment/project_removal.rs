@@ -1,5 +1,5 @@
 //! Removes the services and volumes of a project. As in Docker Compose, removing its volumes never
-//! removes the data of a bind mount or of an external volume.
+//! removes the data of a bind mount or of an external volume. Only a `purge` goes further.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,12 +32,18 @@ use super::projects::{list, mesh, write};
 use super::release::{Draft, after_change};
 use crate::context::ReleaseContext;
 
+mod purge;
+
 /// How long `down --volumes` keeps volumes in the trash.
 const TRASH_TIME: Duration = Duration::from_secs(7 * 86_400);
 
 pub async fn down(cx: &Arc<ReleaseContext>, request: DownRequest) -> Result<DeployReply, ApiError> {
     require_member(cx)?;
-    let flag = if request.volumes { " --volumes" } else { "" };
+    let flag = match request {
+        DownRequest { purge: true, .. } => " --purge",
+        DownRequest { volumes: true, .. } => " --volumes",
+        _ => "",
+    };
     let command = format!("flocker down -p {}{flag}", request.project);
     let subject = Subject::Project(request.project.clone());
     let op = operation::begin(cx, subject, Kind::Down, command).await?;
@@ -50,7 +56,7 @@ pub async fn down(cx: &Arc<ReleaseContext>, request: DownRequest) -> Result<Depl
 pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
     let request: DownRequest = op.parameters()?;
     let current = flocker_releases_core::current(&cx.map_view(), &request.project);
-    if request.volumes && current.is_some_and(|release| release.cause == Cause::Down) {
+    if (request.volumes || request.purge) && current.is_some_and(|release| release.cause == Cause::Down) {
         Box::pin(down_in(cx, op, request)).await?;
     }
     Ok(())
@@ -62,6 +68,9 @@ pub async fn down_in(
     op: &Operation,
     request: DownRequest,
 ) -> Result<DeployReply, ApiError> {
+    if request.purge {
+        return Box::pin(purge::run(cx, op, &request.project)).await;
+    }
     Box::pin(remove_in(cx, op, request, None)).await
 }
 
@@ -98,7 +107,7 @@ pub async fn remove_in(
     draft.wanted.routes.retain(|_, route| !route.is_from_file || !is_chosen(&route.service));
     reply.warnings.extend(draft.review_routes(&view).warnings);
     if let Some(delay) = Box::pin(draft.commit(cx, op)).await?.delay {
-        let hint = if request.volumes {
+        let hint = if request.volumes || request.purge {
             "repeat this then, to remove the volumes"
         } else {
             "see flocker status"
@@ -118,7 +127,9 @@ pub async fn remove_in(
             reply.warnings.push(format!("{name} uses volume {}, so it is kept", volume.name));
             continue;
         }
-        match remove_volume(cx, &record, volume, &mut reply).await {
+        // A clone's bind mounts hold copies of its source's data, and it cannot be cloned again with them.
+        let with_bind_mounts = record.cloned_from.is_some();
+        match remove_volume(cx, &record, volume, with_bind_mounts, &mut reply).await {
             Err(error) if error.code == ErrorCode::Busy => {
                 reply.warnings.push(format!("{error}, so it is kept"));
             }
@@ -174,14 +185,13 @@ async fn remove_volume(
     cx: &Arc<SnapshotContext>,
     record: &ProjectSpec,
     volume: &VolumeSpec,
+    with_bind_mounts: bool,
     reply: &mut DeployReply,
 ) -> Result<(), ApiError> {
     let (view, name) = (cx.map_view(), &volume.name);
     let is_external = |key: &Name| record.volume_details.get(key).is_some_and(|own| own.external);
     let members = groups::members_in(&view, record, name);
-    // A clone's bind mounts hold copies of its source's data, and it cannot be cloned again with them.
-    let stays =
-        |own: &ProjectVolume| own.external || (own.path.is_some() && record.cloned_from.is_none());
+    let stays = |own: &ProjectVolume| own.external || (own.path.is_some() && !with_bind_mounts);
     let (kept, doomed): (Vec<_>, Vec<_>) =
         members.into_iter().partition(|(_, details)| stays(details));
     for path in kept.iter().filter_map(|(_, details)| details.path.as_deref()).map(relative) {
