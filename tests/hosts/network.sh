@@ -102,7 +102,7 @@ volumes: {data: }
 YAML
 setup docker network create drill_default
 setup docker network connect drill_default old
-setup flocker deploy -f drill.yaml --clone-from my-site --isolate --wait --timeout 60s
+setup flocker deploy -f drill.yaml --clone-from my-site --wait --timeout 60s
 copy_page() { flocker exec -p drill -T copy busybox timeout 5 wget -qO- "http://$1/"; }
 check 'an isolated copy runs' copy_page 127.0.0.1
 refute 'it does not reach Docker' copy_page "$old"

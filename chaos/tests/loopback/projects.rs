@@ -37,8 +37,9 @@ async fn clones(mesh: &Mesh) -> Result<()> {
     flocker(mesh, "orchard", &["snapshot", "create", "data"]).await?;
     let names = (0..10).map(|number| format!("copy{number}"));
     for name in names.clone() {
-        flocker(mesh, "orchard", &["deploy", "--wait", "-p", &name, "--clone-from", "orchard"])
-            .await?;
+        // Plain processes cannot be isolated.
+        let line = ["deploy", "--wait", "-p", &name, "--clone-from", "orchard", "--allow-network"];
+        flocker(mesh, "orchard", &line).await?;
     }
     for name in names {
         let (route, service) = (format!("http://{name}.chaos"), format!("{name}-db"));

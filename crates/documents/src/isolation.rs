@@ -28,6 +28,13 @@ impl Restrictions {
         self.network || self.schedules
     }
 
+    /// The line that tells how to lift these restrictions of a project.
+    pub fn how_to_lift(self, project: &Name) -> String {
+        let names = [("network", self.network), ("schedules", self.schedules)];
+        let names = Vec::from_iter(names.iter().filter(|(_, is_set)| *is_set).map(|own| own.0));
+        format!("to open it: flocker isolation -p {project} --lift {}", names.join(","))
+    }
+
     pub const fn union(self, other: Self) -> Self {
         Self {
             network: self.network || other.network,

@@ -55,11 +55,17 @@ pub(crate) struct Deploy {
     #[arg(long)]
     pub(crate) no_adopt: bool,
     /// Start on clones of another project's volumes: as they are now, or at TIME, such as `1h ago` or the name of
-    /// a restore point. That project keeps its routes and ports.
+    /// a restore point. The clone is isolated: its schedules are off, and its services reach only one another.
     #[arg(long, value_name = "PROJECT[@TIME]", value_parser = clone_source, conflicts_with = "adopt")]
     pub(crate) clone_from: Option<flocker_api::CloneSource>,
-    /// Turn the clone's schedules off, and let its services reach only one another.
+    /// Let a new clone reach other projects and the outside, and take the file's free routes and ports.
     #[arg(long, requires = "clone_from")]
+    pub(crate) allow_network: bool,
+    /// Let a new clone run its scheduled jobs.
+    #[arg(long, requires = "clone_from")]
+    pub(crate) allow_schedules: bool,
+    /// Also isolate a clone that exists and is down. A new clone is isolated anyway.
+    #[arg(long, requires = "clone_from", conflicts_with_all = ["allow_network", "allow_schedules"])]
     pub(crate) isolate: bool,
     #[command(flatten)]
     pub(crate) takeover: super::transfers::Takeover,

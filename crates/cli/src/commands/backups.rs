@@ -229,6 +229,7 @@ async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
     if isolation.any() {
         super::isolation::require_support(context).await?;
     }
+    let copy = args.rename.clone().filter(|_| isolation.any() && !args.plan);
     let request = Restore {
         selection,
         source,
@@ -252,6 +253,10 @@ async fn restore(context: &Context, args: args::Restore) -> Result<(), Ended> {
     let done = ask(context, request).await?;
     let outcome = require_complete(&done);
     show(context, &render::restored(&done, &context.style()), done)?;
+    if let Some(copy) = copy.filter(|_| !context.json() && !context.quiet()) {
+        let remedy = isolation.how_to_lift(&copy);
+        output::note(&format!("note: project {copy} is a copy: {isolation}; {remedy}"));
+    }
     if args.all
         && !args.plan
         && !args.drill

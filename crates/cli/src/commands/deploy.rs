@@ -277,7 +277,11 @@ async fn assemble(
     if is_partial {
         check_partial(context, args, (&project, &directory), found.is_found).await?;
     }
-    if args.isolate {
+    let is_open = args.allow_network || args.allow_schedules;
+    let is_closed_clone = args.clone_from.is_some() && !is_open;
+    // An agent of release 0.5 isolates a new clone only if it is asked to.
+    if args.isolate || (is_closed_clone && super::isolation::is_new(context, &project.name).await?)
+    {
         super::isolation::request(context, &mut project).await?;
     }
     let sent = files::send(context, &mut project.storage, (!args.plan).then_some(&client), &found);
@@ -368,7 +372,11 @@ async fn request(
         plan: args.plan,
         remove_orphans: args.remove_orphans,
         adopt: (args.adopt || args.no_adopt).then_some(args.adopt),
-        clone_from: args.clone_from.clone(),
+        clone_from: args.clone_from.clone().map(|source| flocker_api::CloneSource {
+            allow_network: args.allow_network,
+            allow_schedules: args.allow_schedules,
+            ..source
+        }),
         logins,
         keep_logins: args.keep_login,
     })

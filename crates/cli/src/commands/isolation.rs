@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::projects::session;
 use super::{Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::args::projects::{Isolation, Restriction};
+use crate::names::{self, Kind};
 use crate::output::{self, Ended};
 use crate::render;
 
@@ -73,13 +74,22 @@ pub(super) async fn require_support(context: &Context) -> Result<(), ApiError> {
     })
 }
 
+/// Whether a project has neither services nor volumes.
+pub(super) async fn is_new(context: &Context, project: &Name) -> Result<bool, ApiError> {
+    let all = context.names().await?;
+    let services = all.services.iter().map(|name| (Kind::Service, name));
+    let mut records = services.chain(all.volumes.iter().map(|name| (Kind::Volume, name)));
+    Ok(!records.any(|(kind, name)| names::belongs_to(&all, project, kind, name.as_str())))
+}
+
 /// Makes a deployment ask for isolation.
 pub(super) async fn request(context: &Context, project: &mut Project) -> Result<(), ApiError> {
     for draft in &mut project.deployment.services {
         let Some(options) = draft.engine.options_mut() else {
             let text =
                 format!("service {} cannot be isolated, because it is a plain process", draft.name);
-            return Err(ApiError::new(ErrorCode::BadManifest, text).hint("omit --isolate"));
+            return Err(ApiError::new(ErrorCode::BadManifest, text)
+                .hint("to open the clone, add --allow-network"));
         };
         Mark::set(options, Some(&Mark::REQUEST));
     }

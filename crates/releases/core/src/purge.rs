@@ -37,7 +37,8 @@ impl References {
         }
         for other in view.projects().filter(|other| other.name != *project) {
             let number = running(view, &other.name);
-            let last = whole(view, &other.name).into_iter().find(|own| Some(own.id.number) == number);
+            let last =
+                whole(view, &other.name).into_iter().find(|own| Some(own.id.number) == number);
             if let Some(body) = last.and_then(|release| release.body(view, &other.name)) {
                 found.add(view, &body.definitions);
             }
@@ -87,7 +88,11 @@ fn released(view: &MapView, project: &Name) -> Vec<Definitions> {
 
 /// The URLs of a project's closed paths, each with whether its host is one of these. Without its rule, the
 /// requests for such a path would reach another project's route.
-pub fn closed_paths(view: &MapView, project: &Name, hosts: &BTreeSet<String>) -> Vec<(String, bool)> {
+pub fn closed_paths(
+    view: &MapView,
+    project: &Name,
+    hosts: &BTreeSet<String>,
+) -> Vec<(String, bool)> {
     let own = ROUTE_RULE.all(view).filter(|(_, rule)| rule.project.as_ref() == Some(project));
     own.map(|(url, _)| {
         let key = flocker_manifest::route::parse(&url).ok();

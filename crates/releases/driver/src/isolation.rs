@@ -4,12 +4,14 @@ use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::error::of_map;
-use flocker_api::{ApiError, ErrorCode};
+use flocker_api::{ApiError, ErrorCode, ProjectRequest};
 use flocker_base::Name;
 use flocker_documents::isolation::{Isolated, Mark, Restrictions};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::EngineKind;
+use flocker_manifest::naming::Naming;
 use flocker_manifest::project::Project;
+use flocker_plan::deploy::project::cloning::Cloning;
 use flocker_plan::deploy::project::{Resolution, Resolved};
 use flocker_records::isolation;
 
@@ -25,47 +27,93 @@ pub fn obstacle(service: &Name, engine: &EngineKind) -> Option<String> {
     Some(format!("service {service} cannot be isolated, because {reason}"))
 }
 
-/// Marks the services of a project that is a copy already, or whose request asks for isolation.
+fn restrictions(view: &MapView, mark: Option<&Mark>) -> Restrictions {
+    let in_force = mark.and_then(|mark| isolation::in_force(view, mark.clone()));
+    in_force.map(|mark| mark.restrictions).unwrap_or_default()
+}
+
+/// The mark of a project after a deployment. Only a new clone, or a request for isolation, gets a new one.
+fn next_mark(
+    cx: &Context,
+    request: &ProjectRequest,
+    cloning: &Cloning,
+) -> Result<Option<Mark>, ApiError> {
+    let view = cx.map_view();
+    let name = &request.project.name;
+    let mark = isolation::marks(&view).remove(&Some(name.clone()));
+    let present = restrictions(&view, mark.as_ref());
+    let drafts = &request.project.deployment.services;
+    let is_asked = drafts.iter().any(|draft| Mark::of(draft.engine.options()).is_some());
+    let wanted = match &request.clone_from {
+        _ if is_asked => Restrictions::ALL,
+        Some(source) if cloning.is_new => {
+            Restrictions { network: !source.allow_network, schedules: !source.allow_schedules }
+        }
+        Some(source) => {
+            let in_the_way = Restrictions {
+                network: present.network && source.allow_network,
+                schedules: present.schedules && source.allow_schedules,
+            };
+            if in_the_way.any() {
+                let text = format!("project {name} is already a copy: {present}");
+                let hint = in_the_way.how_to_lift(name);
+                return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
+            }
+            present
+        }
+        None => present,
+    };
+    if wanted == present {
+        return Ok(mark);
+    }
+    if !wanted.any() {
+        return Ok(None);
+    }
+    capabilities::require(cx, Capability::Isolation)?;
+    // Its old containers would run on until their updates have succeeded.
+    if view.project(name).is_some_and(|old| !old.services.is_empty()) {
+        let text = format!("project {name} is already deployed without full isolation");
+        return Err(ApiError::new(ErrorCode::Usage, text)
+            .hint(format!("remove its services first: flocker down -p {name}")));
+    }
+    Ok(Some(Mark { id: new_id(cx), project: Some(name.clone()), restrictions: wanted }))
+}
+
+/// Marks the services of a project that is a copy already, or that this request makes one.
 pub(crate) fn for_deployment(
     cx: &Context,
-    project: &Project,
+    request: &ProjectRequest,
+    cloning: &Cloning,
     resolution: &mut Resolution,
 ) -> Result<(), ApiError> {
     let view = cx.map_view();
+    let project = &request.project;
     let name = &project.name;
-    let mut mark = isolation::marks(&view).remove(&Some(name.clone()));
-    let restrictions =
-        |mark: &Option<Mark>| Some(isolation::in_force(&view, mark.clone()?)?.restrictions);
-    let is_asked =
-        project.deployment.services.iter().any(|draft| Mark::of(draft.engine.options()).is_some());
-    if is_asked && restrictions(&mark) != Some(Restrictions::ALL) {
-        capabilities::require(cx, Capability::Isolation)?;
-        // Its old containers would run on until their updates have succeeded.
-        if view.project(name).is_some_and(|old| !old.services.is_empty()) {
-            let text = format!("project {name} is already deployed without full isolation");
-            return Err(ApiError::new(ErrorCode::Usage, text)
-                .hint(format!("remove its services first: flocker down -p {name}")));
-        }
-        mark = Some(Mark { id: new_id(cx), project: Some(name.clone()), ..Mark::REQUEST });
-    }
-    let in_force = restrictions(&mark).unwrap_or_default();
+    let mark = next_mark(cx, request, cloning)?;
+    let in_force = restrictions(&view, mark.as_ref());
     for draft in &mut resolution.resolved.deployment.services {
         if in_force.network
             && let Some(text) = obstacle(&draft.name, &draft.engine)
         {
+            let remedy = if cloning.is_new {
+                "to open the clone, add --allow-network".to_owned()
+            } else {
+                Restrictions { schedules: false, ..in_force }.how_to_lift(name)
+            };
             return Err(ApiError::new(ErrorCode::BadManifest, text)
-                .hint("change it or leave it out; see 'flocker isolation --help'"));
+                .hint(format!("change it or leave it out; {remedy}")));
         }
         if let Some(options) = draft.engine.options_mut() {
             Mark::set(options, mark.as_ref());
         }
     }
-    let original = resolution.resolved.record.cloned_from.as_ref();
-    if in_force.network && original.is_some_and(|original| view.project(original).is_some()) {
+    if in_force.network && resolution.resolved.record.cloned_from.is_some() {
         drop_new_addresses(&view, project, &mut resolution.resolved);
+        drop_container_names(&mut resolution.resolved);
     }
     if in_force.any() {
-        resolution.resolved.notes.push(format!("project {name} is a copy: {in_force}"));
+        let remedy = in_force.how_to_lift(name);
+        resolution.resolved.notes.push(format!("project {name} is a copy: {in_force}; {remedy}"));
     }
     resolution.history.isolation = mark;
     Ok(())
@@ -91,6 +139,15 @@ fn drop_new_addresses(view: &MapView, project: &Project, resolved: &mut Resolved
             "an isolated copy does not take {}: reach it with 'flocker route add'",
             dropped.join(", ")
         ));
+    }
+}
+
+/// The same holds for a `container_name`. It remains a host name in the copy's own networks.
+fn drop_container_names(resolved: &mut Resolved) {
+    let drafts = resolved.deployment.services.iter_mut();
+    for options in drafts.filter_map(|draft| draft.engine.options_mut()) {
+        let label = Naming::of(options).and_then(|own| Naming::label(own.project, None));
+        options.set_label(Naming::LABEL, label);
     }
 }
 

@@ -44,7 +44,9 @@ async fn a_purge_leaves_nothing_of_a_preview_and_succeeds_without_one() {
     let cx = &world.node().cx;
     assert!(purge(&world).await.is_empty());
     for _ in 0..2 {
-        for file in [PREVIEW.to_owned(), PREVIEW.replace("image: app", "image: app\n    init: true")] {
+        for file in
+            [PREVIEW.to_owned(), PREVIEW.replace("image: app", "image: app\n    init: true")]
+        {
             world.deploy(&TestCluster::load("shop-pr-7", &file)).await.unwrap();
             world.cluster.settle().await;
         }

@@ -7,6 +7,7 @@ use flocker_backup::isolation::for_restore;
 use flocker_backup::saved::Definitions;
 use flocker_documents::isolation::{Mark, Restrictions};
 use flocker_gossip::model::{EngineKind, NetworkMode};
+use flocker_manifest::naming::Naming;
 use flocker_network::{Directory, Range};
 use flocker_records::isolation;
 use flocker_records::lifecycle::{self, schedule};
@@ -14,7 +15,7 @@ use flocker_releases::isolation::lift;
 use tokio::sync::mpsc;
 
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
-use crate::api::{ApiError, DownRequest, ErrorCode, Operations as _, RollbackRequest};
+use crate::api::{ApiError, CloneSource, DownRequest, ErrorCode, Operations as _, RollbackRequest};
 
 const NETWORK: Restrictions = Restrictions { network: true, schedules: false };
 const SCHEDULES: Restrictions = Restrictions { network: false, schedules: true };
@@ -61,6 +62,67 @@ async fn a_copy_stays_isolated_through_deployments_rollbacks_and_down() {
         cluster.up(APP).await;
         cluster.settle().await;
         assert_eq!(starts_isolated(&cluster, "db"), !volumes);
+    }
+}
+
+#[tokio::test]
+async fn a_clone_is_isolated_until_the_line_that_it_prints_is_run() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    cluster.up(APP).await;
+    cluster.settle().await;
+    let source = CloneSource::new(name("test"), None);
+    let clone = async |project: &str, source: CloneSource| {
+        cluster.try_up_as(project, APP, |request| request.clone_from = Some(source)).await
+    };
+    let reply = clone("copy", source.clone()).await.unwrap();
+    let in_force = |service: &str| isolation::of(&node.cx.map_view(), &node.service(service));
+    assert_eq!(in_force("copy-db"), Restrictions::ALL);
+    assert!(starts_isolated(&cluster, "copy-db") && !starts_isolated(&cluster, "db"));
+
+    let open = CloneSource { allow_network: true, ..source.clone() };
+    let refusal = clone("copy", open.clone()).await.unwrap_err();
+    assert_eq!(refusal.hint, "to open it: flocker isolation -p copy --lift network");
+    clone("open", open).await.unwrap();
+    assert_eq!(in_force("open-db"), SCHEDULES);
+
+    let line = reply.notes.iter().find_map(|note| note.split_once("to open it: ")).unwrap().1;
+    node.run(line).await.unwrap();
+    clone("copy", source).await.unwrap();
+    assert_eq!(in_force("copy-db"), Restrictions::default());
+}
+
+#[tokio::test]
+async fn a_clone_without_isolation_stays_so() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(APP).await;
+    cluster.settle().await;
+    let plain = CloneSource::new(name("test"), None);
+    let open = CloneSource { allow_network: true, allow_schedules: true, ..plain.clone() };
+    for source in [open, plain] {
+        cluster.try_up_as("copy", APP, |request| request.clone_from = Some(source)).await.unwrap();
+        assert_eq!(Mark::of(cluster.nodes[0].service("copy-db").options()), None);
+    }
+}
+
+#[tokio::test]
+async fn a_clone_takes_nothing_from_a_source_that_is_down() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    let file = "services: {web: {image: web, container_name: front, ports: ['8080:80'], \
+        x-flocker: {routes: ['http://shop.example.com']}}}";
+    cluster.up(file).await;
+    for (project, source) in [("test", Some(CloneSource::new(name("test"), None))), ("copy", None)]
+    {
+        let down = DownRequest { project: name(project), volumes: false, purge: false };
+        node.api.down(down).await.unwrap();
+        cluster.try_up_as("copy", file, |request| request.clone_from = source).await.unwrap();
+        let view = node.cx.map_view();
+        let record = view.project(&name("copy")).unwrap();
+        assert!(record.endpoints.values().all(|own| own.ports.is_empty()));
+        assert_eq!(view.routes().count(), 0);
+        assert_eq!(Naming::of(node.service("copy-web").options()), None);
+        assert!(starts_isolated(&cluster, "copy-web"));
     }
 }
 

@@ -24,6 +24,8 @@ use crate::model::Decode as _;
 pub struct Cloning {
     /// The volumes to create, each with the volume that it is a clone of.
     pub volumes: BTreeMap<Name, Name>,
+    /// Whether the request makes a clone of a project that has neither services nor volumes yet.
+    pub is_new: bool,
     /// What differs from the file, a sentence each.
     pub warnings: Vec<String>,
 }
@@ -39,7 +41,8 @@ pub fn prepare(request: &mut ProjectRequest, mesh: &mut Mesh) -> Result<Cloning,
     let mut record = find(&name).unwrap_or_else(|| ProjectSpec::new(name.clone()));
     let has_volume = record.volumes.values().any(|it| mesh.existing.volumes.contains_key(it));
     let is_new = record.services.is_empty() && !has_volume;
-    if is_new {
+    // A clone that never had volumes stays one through `down`, as its isolation does.
+    if is_new && !record.volumes.is_empty() {
         record.cloned_from = None;
     }
     let mut cloning = Cloning::default();
@@ -54,6 +57,7 @@ pub fn prepare(request: &mut ProjectRequest, mesh: &mut Mesh) -> Result<Cloning,
             ApiError::not_found(format!("there is no project {from}")).hint("check its name")
         })?;
         cloning = clone_volumes(&source, &mut record, mesh)?;
+        cloning.is_new = is_new;
     }
     if let Some(from) = &record.cloned_from {
         cloning.warnings.extend(isolate(&mut request.project, from, mesh)?);

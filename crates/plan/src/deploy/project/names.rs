@@ -68,7 +68,9 @@ impl<'a> Resolver<'a> {
         let generated = [fit(&qualified), hashed(&qualified)];
         let generated = generated.iter().filter_map(|text| text.parse::<N>().ok());
         let generated = generated.filter(|name| !in_file.contains(&name));
-        let plain = (self.scope == Scope::Cluster).then(|| key.clone());
+        // The plain name is the source's, even while that is down or has yet to deploy it.
+        let may_be_plain = self.scope == Scope::Cluster && self.record.cloned_from.is_none();
+        let plain = may_be_plain.then(|| key.clone());
         for name in plain.into_iter().chain(generated) {
             let adopted = match usage(&name) {
                 _ if table.values().any(|it| *it == name) => continue,
@@ -76,9 +78,7 @@ impl<'a> Resolver<'a> {
                 Usage::Unowned if self.adopts().unwrap_or(name == *key) => true,
                 _ => continue,
             };
-            // A clone is expected to have names of its own.
-            let is_news =
-                name != *key && self.request.clone_from.is_none() && self.scope == Scope::Cluster;
+            let is_news = name != *key && may_be_plain;
             let warning = is_news.then(|| match usage(key) {
                 Usage::Owned(other) => format!(
                     "{kind} {key} is named {name}, because project {other} has its own {key}; to \

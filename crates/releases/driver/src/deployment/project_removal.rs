@@ -56,7 +56,9 @@ pub async fn down(cx: &Arc<ReleaseContext>, request: DownRequest) -> Result<Depl
 pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(), ApiError> {
     let request: DownRequest = op.parameters()?;
     let current = flocker_releases_core::current(&cx.map_view(), &request.project);
-    if (request.volumes || request.purge) && current.is_some_and(|release| release.cause == Cause::Down) {
+    if (request.volumes || request.purge)
+        && current.is_some_and(|release| release.cause == Cause::Down)
+    {
         Box::pin(down_in(cx, op, request)).await?;
     }
     Ok(())

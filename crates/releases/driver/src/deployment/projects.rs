@@ -215,7 +215,7 @@ impl<'a> Setting<'a> {
             (&resolution.resolved.record, &resolution.history),
         );
         resolution.resolved.notes.extend(change);
-        crate::isolation::for_deployment(cx, &request.project, &mut resolution)?;
+        crate::isolation::for_deployment(cx, request, &self.cloning, &mut resolution)?;
         Ok(resolution)
     }
 }

@@ -120,6 +120,15 @@ networks: {n: {external: true, name: test_backend}}";
 }
 
 #[test]
+fn a_clone_leaves_free_names_to_its_source() {
+    let mut world = shop();
+    let file = SHOP.replace("services:", "services:\n  later: {image: app}");
+    deploy(&mut world, cloned("test", "shop", &file)).expect("clones");
+    deploy(&mut world, load("shop", &file)).expect("deploys");
+    assert_ne!(world.service("later").id, world.service("test-later").id);
+}
+
+#[test]
 fn a_clone_adopts_nothing() {
     let mut world = shop();
     let file = format!(

@@ -61,9 +61,10 @@ async fn remove_volumes(
     for name in BTreeSet::from_iter(record.volumes.values()) {
         let listed = view.volume_named(name).filter(|own| own.spec.policy.trash.is_none());
         let Some(volume) = listed else { continue };
-        let is_external = record.volume_details.iter().any(|(key, details)| {
-            details.external && record.volumes.get(key) == Some(name)
-        });
+        let is_external = record
+            .volume_details
+            .iter()
+            .any(|(key, details)| details.external && record.volumes.get(key) == Some(name));
         if is_external && groups::members_in(&view, record, name).is_empty() {
             continue;
         }
@@ -78,7 +79,8 @@ async fn remove_volumes(
             reply.warnings.push(format!("volume {name} is kept, because a part of it is external"));
             keeps_record = true;
         } else if now.volume(&volume.spec.id).is_some_and(|own| own.spec.policy.trash.is_none()) {
-            let text = format!("volume {name} is not removed yet, because its master has not answered");
+            let text =
+                format!("volume {name} is not removed yet, because its master has not answered");
             return Err(ApiError::new(ErrorCode::TimedOut, text)
                 .hint("see flocker status, and repeat this command"));
         }
