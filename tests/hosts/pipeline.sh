@@ -54,7 +54,7 @@ check "a preview" pipeline "$(block sh 4)"
 check "it has its own host" soon 20 serves pr-7.example.com second
 check "the preview is removed" pipeline "$(block sh 5)"
 check "also if there is none" pipeline "$(block sh 5)"
-refute "it is not listed" says shop-pr-7 flocker ls
+equal "it is not listed" shop "$(pipeline "flocker ls --quiet")"
 
 printf 'services:\n  web:\n    build: .\n    networks: [proxy]\nnetworks: {proxy: {external: true}}\n' >refused.yaml
 equal "the page's refusal" "$(block text 1)" "$(pipeline 'flocker deploy -p shop -f refused.yaml' 2>&1 | sed -n 's/refused.yaml/compose.yaml/p')"
