@@ -247,9 +247,9 @@ mappings! {
         keys: &[
             ("source", "secret name [required]"),
             ("target", "file name, or a path in a container [the secret's name]"),
-            ("uid", "user ID of the file's owner [the agent's; 0 for containers]"),
+            ("uid", "user ID of the file's owner [the source file's, or else the agent's]"),
             ("gid", "group ID of the file, likewise"),
-            ("mode", "file permissions, in octal [0444]"),
+            ("mode", "file permissions, in octal [the source file's, or else 0444]"),
         ],
     }]);
     SECRET = Known::only(&[Group {

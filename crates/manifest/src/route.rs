@@ -254,6 +254,7 @@ pub fn hidden_client(key: &RouteKey, service: &str, is_publisher: bool) -> Optio
         RouteKey::HttpHost(_) | RouteKey::TlsName(_) if is_publisher || rules::needs_rule(key) => {
             return None;
         }
+        RouteKey::Said { protocol: Protocol::Ssh, .. } => return None,
         RouteKey::HttpHost(_) => "read X-Forwarded-For",
         RouteKey::TlsName(_) => "read X-Forwarded-For, or the PROXY protocol if TLS passes through",
         _ => "use the PROXY protocol, or a published port",

@@ -10,6 +10,8 @@ mod damaged;
 mod extension;
 mod placement;
 mod routes;
+#[cfg(target_os = "linux")]
+mod secrets;
 mod settings;
 mod shared;
 mod single;

@@ -1,0 +1,51 @@
+#!/usr/bin/env bash
+# A container on Docker's default bridge reaches a service only through a published port, over IPv4 and IPv6. The node
+# reaches it directly, and the service still reaches its node. A secret has the owner and mode of its file.
+# Needs: --hosts 1 --images busybox
+# shellcheck source=tests/hosts/prelude.bash
+. "$(dirname "$0")/prelude.bash"
+
+agent=$(pgrep -of "^[^ ]*flocker up --name host-1 .*${FLOCKER_SOCKET%/*/*}/")
+echo '{"ipv6": true, "fixed-cidr-v6": "fd00:77::/64"}' >"/proc/$agent/root/run/docker.json"
+setup restart_docker 1
+echo key >key
+setup chown 999:998 key
+setup chmod 600 key
+cat >compose.yaml <<'END'
+name: payroll
+x-base: &base
+  image: busybox:debian
+  command: [sh, -c, 'echo rows >/tmp/index.html; exec httpd -f -h /tmp']
+  expose: [80]
+  stop_grace_period: 1s
+services:
+  db: {<<: *base, networks: [back], secrets: [key]}
+  web: {<<: *base, ports: ['7080:80']}
+networks: {back: {internal: true}}
+secrets: {key: {file: key}}
+END
+setup flocker deploy --wait --timeout 90s
+setup docker run -d --stop-timeout 0 --network host busybox:debian sh -c 'echo node >/tmp/index.html; exec httpd -f -h /tmp -p 7001'
+
+# field CONTAINER NAME: a field of its endpoint on the bridge.
+field() { docker inspect --format "{{.NetworkSettings.Networks.bridge.$2}}" "$1"; }
+# from NETWORK COMMAND...: runs one of BusyBox's commands in a new container of Docker's own.
+from() { docker run --rm --network "$1" busybox:debian busybox timeout 3 busybox "${@:2}"; }
+ipv4=$(field payroll-db-1 IPAddress)
+ipv6=$(field payroll-web-1 GlobalIPv6Address)
+for address in "$ipv4" "[$ipv6]"; do
+  equal "the node reaches $address" rows "$(from host wget -qO- "http://$address/")"
+  refute "the default bridge does not reach $address" from bridge wget -qO- "http://$address/"
+  refute "$address does not answer its ping" from bridge ping -qc1 "$(tr -d '[]' <<<"$address")"
+done
+node=$(field payroll-web-1 Gateway)
+equal 'the default bridge reaches a published port' rows "$(from bridge wget -qO- "http://$node:7080/")"
+for address in "$node" "[$(field payroll-web-1 IPv6Gateway)]"; do
+  equal "a service reaches its node at $address" node "$(flocker service exec web -- busybox timeout 5 wget -qO- "http://$address:7001/")"
+done
+
+secret() { flocker service exec db -- busybox stat -Lc '%u:%g %a' /run/secrets/key; }
+equal "a secret has its file's owner and mode" '999:998 600' "$(secret)"
+setup chmod 640 key
+setup flocker deploy --wait --timeout 90s
+equal 'a change of only the mode is deployed' '999:998 640' "$(secret)"
