@@ -140,6 +140,7 @@ impl Operations for Fake {
             at: WallTime::from_millis(1_800_000_000_000),
             kind: "node.suspected".to_owned(),
             subject: "eu-2".to_owned(),
+            project: None,
             text: "eu-2 (eu) is silent\u{7} and may be dead".to_owned(),
         };
         Ok(EventList { events: vec![event], newest: 8, missed: query.after })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_access::audit::describe;
-use flocker_access::visible::Owners;
+use flocker_access::owners::Owners;
 use flocker_agent::admission;
 use flocker_agent::catalog::browse;
 use flocker_agent::context::lookup::{self, find_service, remote_master};
@@ -99,7 +99,7 @@ impl Operations for AgentOperations {
     }
 
     async fn status_report(&self) -> Result<StatusReport, ApiError> {
-        Ok(mesh_status(Arc::clone(&self.cx)).await)
+        Ok(mesh_status(Arc::clone(&self.cx), None).await)
     }
 
     async fn deploy(&self, deployment: Deployment) -> Result<DeployReply, ApiError> {

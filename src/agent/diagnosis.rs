@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_access::rights::Rights;
+use flocker_access::visible::Visible;
 use flocker_agent::context::Context;
 use flocker_agent::diagnosis::examination::{Diagnosis, Examination};
 use flocker_agent::diagnosis::status::causes;
@@ -18,10 +20,13 @@ pub(crate) mod conflicts;
 
 use crate::api::{Status, StatusReport};
 
-/// The status of the cluster, as this node sees it.
-pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> {
+/// The status of the cluster, as this node sees it. With a token's rights, it has only what that token may see.
+pub(crate) fn mesh_status(
+    cx: Arc<Context>,
+    rights: Option<Rights>,
+) -> BoxFuture<'static, StatusReport> {
     Box::pin(async move {
-        let (status, diagnosis) = examine(&cx, reports::REPORT_DEADLINE).await;
+        let (status, diagnosis) = examine(&cx, reports::REPORT_DEADLINE, rights.as_ref()).await;
         let mut report = StatusReport::new(status, causes::entries(&diagnosis.problems));
         report.operation_records.extend(operation_records::entries(&cx).map(|(_, entry)| entry));
         describe_routes(&cx.map_view(), &mut report);
@@ -30,7 +35,10 @@ pub(crate) fn mesh_status(cx: Arc<Context>) -> BoxFuture<'static, StatusReport> 
         report.primaries = primaries::routed(&cx);
         report.log_directories = log_directories::gather(&cx, &report.problems).await;
         report.member_volumes = Some(ensembles::member_volumes(&cx.map_view()));
-        report
+        match &rights {
+            Some(rights) => Visible::new(rights, &cx.map_view()).report(report),
+            None => report,
+        }
     })
 }
 
@@ -44,7 +52,7 @@ fn describe_routes(view: &MapView, report: &mut StatusReport) {
 
 /// What is wrong, for alerts. Nobody waits for it, so a busy node has more time to report than for a status.
 pub(super) async fn diagnose(cx: Arc<Context>) -> Diagnosis {
-    let (_, mut diagnosis) = examine(&cx, reports::GATHER_DEADLINE).await;
+    let (_, mut diagnosis) = examine(&cx, reports::GATHER_DEADLINE, None).await;
     // Otherwise a live node that never reports would hide its problems for good.
     for node in &diagnosis.late {
         let id = Kind::LinkDown.of_node(&cx.name).peer(node).item("status");
@@ -56,11 +64,14 @@ pub(super) async fn diagnose(cx: Arc<Context>) -> Diagnosis {
 }
 
 /// The status without its problems, and those.
-async fn examine(cx: &Arc<Context>, per_peer: Duration) -> (Status, Diagnosis) {
+async fn examine(
+    cx: &Arc<Context>,
+    per_peer: Duration,
+    rights: Option<&Rights>,
+) -> (Status, Diagnosis) {
     let mut examination = Examination::run(cx, per_peer).await;
     let view = cx.map_view();
     let found = &mut examination.found;
-    flocker_agent::volume::rewinds::explain_outages(cx, &view, cx.clock.wall(), found);
     found.extend(conflicts::findings(cx, &view));
     flocker_routes::diagnosis::examine_route_rules(cx, found);
     found.extend(flocker_releases::diagnosis::findings(cx, &view));
@@ -70,6 +81,12 @@ async fn examine(cx: &Arc<Context>, per_peer: Duration) -> (Status, Diagnosis) {
     found.extend(flocker_notifications::failures(&view));
     found.extend(flocker_floating::diagnosis::findings(cx));
     found.extend(super::state::tokens::findings(cx, &view));
+    let visible = rights.map(|rights| Visible::new(rights, &view));
+    if let Some(visible) = &visible {
+        *found = visible.findings(std::mem::take(found));
+    }
+    let is_visible = |volume| visible.as_ref().is_none_or(|own| own.has_volume_id(volume));
+    flocker_agent::volume::rewinds::explain_outages(cx, &view, is_visible, found);
     examination.conclude(cx)
 }
 

@@ -17,6 +17,7 @@ use flocker_agent::context::capabilities::Capability;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::rpc::{Reply, Request};
 use flocker_agent::service::updates::keep_snapshots;
+use flocker_agent::state::events::About;
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, VolumeId};
 use flocker_gossip::map::{Amendment, Edit, MapView};
@@ -224,7 +225,12 @@ async fn expire(cx: &Arc<Context>, spec: &VolumeSpec) {
                 spec.name
             );
             tracing::info!(volume = %spec.name, "{text}");
-            cx.events.add(cx.clock.wall(), "volume.expired", spec.name.as_str(), text);
+            cx.events.add(
+                cx.clock.wall(),
+                "volume.expired",
+                About::Cluster(spec.name.as_str()),
+                text,
+            );
         }
         other => {
             tracing::warn!(volume = %spec.name, ?other, "cannot purge the volume from the trash");

@@ -8,6 +8,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::nodes::candidates;
 use flocker_agent::context::operation::{self, is_running};
+use flocker_agent::state::events::About;
 use flocker_agent::state::operation_records::{self, Kind, Record, Stored};
 use flocker_backup::requests;
 use flocker_releases::{deployment, lifecycle};
@@ -100,7 +101,12 @@ async fn resume(cx: &Arc<Features>, record: &Record) {
                 ),
                 _ => format!("{} has finished the interrupted {title}", cx.name),
             };
-            cx.events.add(cx.clock.wall(), "operation.resumed", cx.name.as_str(), text);
+            cx.events.add(
+                cx.clock.wall(),
+                "operation.resumed",
+                About::Cluster(cx.name.as_str()),
+                text,
+            );
         }
         Err(error) => tracing::warn!(%error, "cannot finish the interrupted {title}"),
     }

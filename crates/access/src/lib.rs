@@ -9,6 +9,7 @@
 //! | `claims` | which networks, hosts, ports and container names a project may take |
 //! | `references` | which volumes, secrets and services a project may use |
 //! | [`images`] | the private names of uploaded images, and who owns an image |
+//! | [`owners`] | which project a service, a volume, a secret or a route belongs to |
 //! | [`visible`] | what a token sees of the cluster |
 //! | [`audit`] | the log, and how calls are described in it |
 //!
@@ -20,6 +21,7 @@ pub mod audit;
 mod claims;
 pub mod grants;
 pub mod images;
+pub mod owners;
 mod references;
 pub mod rights;
 mod settings;
@@ -29,7 +31,7 @@ pub mod visible;
 pub mod annotations {
     //! Keys and encodings are stored, and never change.
 
-    use flocker_base::{StoreId, WallTime};
+    use flocker_base::{Name, StoreId, VolumeId, WallTime};
     use flocker_records::annotations::IGNORED;
 
     flocker_records::annotations! {
@@ -42,5 +44,7 @@ pub mod annotations {
         TOKEN_GRANT: "api/grant/" (String, String) => (), JSON, IGNORED;
         /// When a node has last seen the token with this key.
         TOKEN_USE: "api/used/" (String, StoreId) => WallTime, JSON, IGNORED;
+        /// The project and the name that a volume had when it was last put into the trash.
+        TRASHED_FROM: "trashed-from/" VolumeId => (Name, Name), JSON, "only an administrator can undelete the volume";
     }
 }

@@ -12,6 +12,7 @@ use flocker_plan::deploy::project::{identity, set_of, unit};
 use flocker_records::projects;
 use flocker_releases_core::definitions::Definitions;
 
+use crate::annotations::TRASHED_FROM;
 use crate::grants::Kind;
 use crate::rights::{Need, has_prefix};
 
@@ -29,9 +30,14 @@ pub(crate) fn own_volumes(view: &MapView, project: &ProjectSpec) -> BTreeSet<Nam
     let released = projects::history(view, &project.name).unwrap_or_default().released;
     let is_unclaimed =
         |name: &Name| view.projects().all(|any| any.spec.volumes.values().all(|own| own != name));
+    // A deployment may have dropped a name from the record while its volume was in the trash.
+    let undeleted = TRASHED_FROM.all(view).filter_map(|(id, (owner, name))| {
+        let is_back = view.volume_named(&name).is_some_and(|volume| volume.id == id);
+        (owner == project.name && is_back && view.service_with(&id).is_none()).then_some(name)
+    });
     recorded
         .map(|(_, name)| name.clone())
-        .chain(released.into_iter().filter(is_unclaimed))
+        .chain(released.into_iter().chain(undeleted).filter(is_unclaimed))
         .collect()
 }
 

@@ -1,70 +1,20 @@
 //! What a scoped token sees of the cluster: its projects, and the nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use flocker_base::Name;
+use flocker_base::{Name, VolumeId};
+use flocker_documents::finding::Finding;
 use flocker_documents::{
-    ApiError, BackupStatus, ClusterNames, EventEntry, OperationRecord, OperationStatus, Problem,
+    ApiError, BackupStatus, ClusterNames, EventEntry, OperationRecord, OperationStatus,
     ProblemKind, Status, StatusReport, Subject,
 };
 use flocker_gossip::map::MapView;
 use flocker_model::SecretName;
 use flocker_plan::deploy::project::unit;
 
-use crate::references::{is_internal, own_volumes};
+use crate::owners::Owners;
+use crate::references::own_volumes;
 use crate::rights::Rights;
-
-/// The project of each service, volume and secret, by its name in the cluster. One that two projects claim has none.
-#[derive(Default)]
-pub struct Owners {
-    pub services: BTreeMap<Name, Name>,
-    pub volumes: BTreeMap<Name, Name>,
-    pub secrets: BTreeMap<SecretName, Name>,
-    /// By URL.
-    pub routes: BTreeMap<String, Name>,
-}
-
-fn unique<K: Ord>(claims: impl IntoIterator<Item = (K, Name)>) -> BTreeMap<K, Name> {
-    let mut all: BTreeMap<K, BTreeSet<Name>> = BTreeMap::new();
-    for (key, project) in claims {
-        all.entry(key).or_default().insert(project);
-    }
-    all.retain(|_, projects| projects.len() == 1);
-    all.into_iter().filter_map(|(key, mut projects)| Some((key, projects.pop_first()?))).collect()
-}
-
-impl Owners {
-    pub fn of(view: &MapView) -> Self {
-        let (mut services, mut volumes, mut secrets) = (Vec::new(), Vec::new(), Vec::new());
-        for record in view.projects().map(|listed| &listed.spec) {
-            let project = || record.name.clone();
-            services.extend(record.services.values().map(|name| (name.clone(), project())));
-            volumes.extend(own_volumes(view, record).into_iter().map(|name| (name, project())));
-            let own = record.secrets.values().filter(|name| !is_internal(name));
-            secrets.extend(own.map(|name| (name.clone(), project())));
-        }
-        let mut services = unique(services);
-        // The members of a set belong to the set's project, whatever a record says of their own names.
-        for member in view.services().filter(|service| service.member.is_some()) {
-            match services.get(unit(member)).cloned() {
-                Some(project) => services.insert(member.name.clone(), project),
-                None => services.remove(&member.name),
-            };
-        }
-        let routes = view.routes().filter_map(|route| {
-            Some((
-                route.spec.key.to_string(),
-                services.get(&view.service(&route.spec.service)?.name)?.clone(),
-            ))
-        });
-        Self {
-            routes: routes.collect(),
-            services,
-            volumes: unique(volumes),
-            secrets: unique(secrets),
-        }
-    }
-}
 
 pub struct Visible<'a> {
     rights: &'a Rights,
@@ -73,6 +23,8 @@ pub struct Visible<'a> {
     /// another project's `PROJECT-NAME`.
     absent_services: BTreeSet<Name>,
     absent_volumes: BTreeSet<Name>,
+    /// Its volumes, with those in the trash.
+    volume_ids: BTreeSet<VolumeId>,
 }
 
 impl<'a> Visible<'a> {
@@ -91,7 +43,32 @@ impl<'a> Visible<'a> {
             .filter(|name| view.volume_named(name).is_none())
             .cloned()
             .collect();
-        Self { rights, owners, absent_services, absent_volumes }
+        let named = owners.volumes.keys().filter_map(|name| Some(view.volume_named(name)?.id));
+        let trashed = owners
+            .trash
+            .iter()
+            .filter_map(|(id, (_, project))| rights.covers(project.as_ref()?).then_some(*id));
+        let volume_ids = named.chain(trashed).collect();
+        Self { rights, owners, absent_services, absent_volumes, volume_ids }
+    }
+
+    pub fn has_volume_id(&self, id: VolumeId) -> bool {
+        self.volume_ids.contains(&id)
+    }
+
+    /// Returns the project of a volume in the trash, if the volume is still that project's under this name.
+    pub fn undelete(&self, view: &MapView, id: VolumeId, name: &Name) -> Result<Name, ApiError> {
+        let Some((former, Some(project))) =
+            self.owners.trash.get(&id).filter(|_| self.has_volume_id(id))
+        else {
+            return Err(self.rights.no_access(&format!("volume {name}")));
+        };
+        let is_claimed = view.projects().any(|any| own_volumes(view, &any.spec).contains(name));
+        if self.owners.volumes.get(name) == Some(project) || (name == former && !is_claimed) {
+            Ok(project.clone())
+        } else {
+            Err(self.rights.needs_admin("undelete a volume under a name that is not its project's"))
+        }
     }
 
     pub fn has_service(&self, name: &Name) -> bool {
@@ -150,20 +127,23 @@ impl<'a> Visible<'a> {
         own
     }
 
+    /// An event without a project is hidden, unless it only says whether a node is there.
     pub fn has_event(&self, event: &EventEntry) -> bool {
-        let Ok(subject) = Name::new(event.subject.as_str()) else { return false };
-        match event.kind.split('.').next() {
-            Some("service") => self.has_service(&subject),
-            Some("volume" | "snapshots") => self.has_volume(&subject),
-            _ => matches!(event.kind.as_str(), "node.suspected" | "node.returned" | "node.joined"),
+        match &event.project {
+            Some(project) => self.rights.covers(project),
+            None => {
+                matches!(event.kind.as_str(), "node.suspected" | "node.returned" | "node.joined")
+            }
         }
     }
 
-    /// It is built from an empty report, so that a field of a later release stays hidden.
+    /// The report's problems must have been made of [`Self::findings`]. The result is built from an empty report, so that
+    /// a field of a later release stays hidden.
     pub fn report(&self, all: StatusReport) -> StatusReport {
         let Status { viewed_from, at, oldest_fact_ms, cluster, nodes, .. } = all.status;
-        let Status { mut volumes, mut services, mut routes, .. } = all.status;
-        volumes.retain(|volume| self.has_volume(&volume.name));
+        let Status { mut volumes, mut services, mut routes, mut trash, .. } = all.status;
+        volumes.retain(|volume| self.has_volume_id(volume.id));
+        trash.retain(|volume| self.has_volume_id(volume.id));
         services.retain(|service| self.has_service(&service.name));
         routes.retain(|route| self.has_service(&route.service));
         let mut records = all.operation_records;
@@ -180,13 +160,13 @@ impl<'a> Visible<'a> {
             step: record.step.clone(),
             elapsed_ms: at.as_millis().saturating_sub(record.started_unix_ms),
         });
-        let (operations, attention, trash) = (operations.collect(), Vec::new(), Vec::new());
+        let operations = operations.collect();
         let status = Status {
             viewed_from,
             at,
             oldest_fact_ms,
             cluster,
-            attention,
+            attention: Vec::new(),
             nodes,
             volumes,
             services,
@@ -194,7 +174,7 @@ impl<'a> Visible<'a> {
             trash,
             operations,
         };
-        let mut own = StatusReport::new(status, self.problems(all.problems));
+        let mut own = StatusReport::new(status, all.problems);
         own.operation_records = records;
         own.member_volumes = all.member_volumes;
         if let Some(ids) = &mut own.member_volumes {
@@ -220,40 +200,32 @@ impl<'a> Visible<'a> {
     fn has_subject(&self, subject: &Subject) -> bool {
         (subject.service.is_some() || subject.volume.is_some())
             && subject.service.as_ref().is_none_or(|name| self.has_service(name))
-            && subject.volume.as_ref().is_none_or(|name| self.has_volume(name))
+            && subject
+                .volume
+                .as_ref()
+                .is_none_or(|name| self.owners.of_volumes_named(name).is_some())
     }
 
-    /// Those of its services and volumes, and the nodes that are down.
-    fn problems(&self, all: Vec<Problem>) -> Vec<Problem> {
-        let (mut own, mut has_cause) = (Vec::new(), false);
-        for mut problem in all {
-            let count = problem.subjects.len();
-            if problem.kind != ProblemKind::NodeDown {
-                problem.subjects.retain(|subject| self.has_subject(subject));
+    /// Those of its services and volumes, and the nodes that are down. They are chosen before they are grouped, because a
+    /// group has the names and the severity of all its members.
+    pub fn findings(&self, all: Vec<Finding>) -> Vec<Finding> {
+        all.into_iter().filter_map(|finding| self.finding(finding)).collect()
+    }
+
+    fn finding(&self, finding: Finding) -> Option<Finding> {
+        let subject = &finding.id.subject;
+        match finding.id.kind {
+            // A node belongs to no project, so nothing but its name is taken over.
+            ProblemKind::NodeDown => {
+                let text = format!("node {} is not responding", subject.node.as_ref()?);
+                Some(Finding::warning(finding.id, text))
             }
-            if problem.cause.is_none() {
-                has_cause = !problem.subjects.is_empty();
+            _ if !self.has_subject(subject) => None,
+            // Their details quote the location.
+            ProblemKind::BackupFailing | ProblemKind::BackupCheck => {
+                Some(Finding::new(finding.id, finding.severity, finding.summary))
             }
-            if problem.subjects.is_empty() {
-                continue;
-            }
-            // The text of a shared problem names the others, and that of a backup its location.
-            if problem.subjects.len() < count
-                || matches!(problem.kind, ProblemKind::BackupFailing | ProblemKind::BackupCheck)
-            {
-                let names = problem
-                    .subjects
-                    .iter()
-                    .filter_map(|it| it.service.as_ref().or(it.volume.as_ref()));
-                let names: Vec<&str> = names.map(Name::as_str).collect();
-                let kind = serde_json::to_value(problem.kind).unwrap_or_default();
-                let kind = kind.as_str().unwrap_or_default().replace('-', " ");
-                problem.entry.text = format!("{}: {kind}", names.join(", "));
-                problem.entry.command = None;
-            }
-            problem.cause.take_if(|_| !has_cause);
-            own.push(problem);
+            _ => Some(finding),
         }
-        own
     }
 }

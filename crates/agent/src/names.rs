@@ -27,8 +27,12 @@ impl Names {
 
     /// The text with names in place of ids.
     pub fn resolve(&self, text: &str) -> String {
-        let view = self.0.as_ref().map(|map| Arc::clone(&map.borrow()));
+        let view = self.view();
         replace_ids(text, |id| name_in(view.as_deref()?, id))
+    }
+
+    pub(crate) fn view(&self) -> Option<Arc<MapView>> {
+        self.0.as_ref().map(|map| Arc::clone(&map.borrow()))
     }
 }
 

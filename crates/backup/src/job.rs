@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::nodes::has_docker;
+use flocker_agent::state::events::About;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{StoreId, VolumeId};
 use flocker_protocol::backup::{Backup, Upload};
@@ -163,7 +164,12 @@ fn note(cx: &Context, record: &mut Record, job: Job, outcome: &Result<Option<Bac
     match outcome {
         Ok(backup) => {
             if attempts.failures > 0 {
-                cx.events.add(now, "backup.recovered", name, format!("{what} works again"));
+                cx.events.add(
+                    now,
+                    "backup.recovered",
+                    About::Cluster(name),
+                    format!("{what} works again"),
+                );
             }
             attempts.succeed(backup.as_ref().map_or(now, |backup| backup.taken));
             if let Some(backup) = backup.as_ref().filter(|backup| backup.origin.point.is_some()) {
@@ -175,7 +181,12 @@ fn note(cx: &Context, record: &mut Record, job: Job, outcome: &Result<Option<Bac
         Err(error) => {
             tracing::warn!(%error, "{what} failed");
             if attempts.failures == 0 {
-                cx.events.add(now, "backup.failed", name, format!("{what} failed: {error}"));
+                cx.events.add(
+                    now,
+                    "backup.failed",
+                    About::Cluster(name),
+                    format!("{what} failed: {error}"),
+                );
             }
             attempts.fail(now, cx.with_names(&error.message));
         }

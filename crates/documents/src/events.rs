@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_base::WallTime;
+use flocker_base::{Name, WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::Schema;
@@ -47,8 +47,11 @@ pub struct EventEntry {
     pub at: WallTime,
     /// The event type, such as `node.suspected`. More types may be added.
     pub kind: String,
-    /// The subject of the event: a node name.
+    /// The subject of the event: the name of a node, a service, a volume or something else.
     pub subject: String,
+    /// The project that the subject belonged to at that time. Only its tokens, and those without limits, see the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Name>,
     /// A human-readable description.
     pub text: String,
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use flocker_agent::context::placement::availability;
 use flocker_agent::node::program::{Credentials, ProgramCall, retry_pause};
+use flocker_agent::state::events::About;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, VolumeId};
 use flocker_gossip::lease::{LeaseConfig, VolumeFacts};
@@ -103,7 +104,7 @@ impl Controller {
     fn event(&self, kind: &str, verb: &str) {
         let (cx, address) = (&self.cx, self.address.to_string());
         let text = format!("{} {verb} floating address {address}", cx.name);
-        cx.events.add(cx.clock.wall(), kind, &address, text);
+        cx.events.add(cx.clock.wall(), kind, About::Cluster(&address), text);
     }
 
     async fn until_lease_changes(&self) {

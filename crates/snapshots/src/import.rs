@@ -9,6 +9,7 @@ use std::time::Duration;
 use flocker_agent::catalog::selector::format_time;
 use flocker_agent::context::Context;
 use flocker_agent::service::{gate, pairs};
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Intent, Permit};
 use flocker_agent::state::locks::VolumeLock;
 use flocker_agent::volume::rewinds;
@@ -362,7 +363,12 @@ impl Session {
         }
         self.require_lease()?;
         let text = format!("files were imported into volume {name}");
-        self.cx.events.add(self.cx.clock.wall(), "volume.imported", name.as_str(), text);
+        self.cx.events.add(
+            self.cx.clock.wall(),
+            "volume.imported",
+            About::Volume(name.as_str()),
+            text,
+        );
         Ok(self.kept)
     }
 

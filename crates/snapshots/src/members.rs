@@ -10,6 +10,7 @@ use flocker_agent::catalog::selector;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::{AddedRequest, ResetMembers};
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Permit;
 use flocker_agent::volume::log_directory;
 use flocker_api::{ApiError, ErrorCode, Progress, VolumeChanged};
@@ -123,7 +124,12 @@ pub fn start(cx: &Arc<SnapshotContext>, reset: ResetMembers) -> u64 {
         let is_rewind = reset.from.is_some();
         let change = |permit| Box::pin(replace(&cx, &volume, reset, permit));
         let done = Box::pin(while_stopped(&cx, &volume, what, is_rewind, &told, change)).await?;
-        cx.events.add(cx.clock.wall(), kind, volume.name.as_str(), done.text.clone());
+        cx.events.add(
+            cx.clock.wall(),
+            kind,
+            About::Volume(volume.name.as_str()),
+            done.text.clone(),
+        );
         Ok(done)
     })
 }

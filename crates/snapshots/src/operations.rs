@@ -9,6 +9,7 @@ use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
 use flocker_agent::context::{Context, progress};
 use flocker_agent::rpc::{Reply, Request, SnapshotCommand};
 use flocker_agent::service::saving;
+use flocker_agent::state::events::About;
 use flocker_api::{ApiError, ErrorCode, Progress, StepState, VolumeChanged};
 use flocker_base::clock::millis;
 use flocker_base::{StoreId, VolumeId};
@@ -251,6 +252,11 @@ async fn drop_branch(
         );
     }
     let text = format!("branch {branch} of {} was dropped on {}", volume.name, cx.name);
-    cx.events.add(cx.clock.wall(), "branch.dropped", volume.name.as_str(), text.clone());
+    cx.events.add(
+        cx.clock.wall(),
+        "branch.dropped",
+        About::Volume(volume.name.as_str()),
+        text.clone(),
+    );
     Ok(changed(&volume.name, text))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use flocker_agent::catalog::selector::format_time;
 use flocker_agent::context::Context;
 use flocker_agent::service::{gate, pairs, updates};
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Intent, Permit};
 use flocker_agent::volume::rewinds;
 use flocker_agent::volume::{log_directory, services};
@@ -113,7 +114,12 @@ pub(crate) async fn rollback(
         Ok(VolumeChanged { snapshot: Some(head), kept: Some(kept), ..changed(name, text) })
     };
     let done = while_stopped(cx, volume, format!("roll back {name}"), true, told, change).await?;
-    cx.events.add(cx.clock.wall(), "volume.rolled-back", name.as_str(), done.text.clone());
+    cx.events.add(
+        cx.clock.wall(),
+        "volume.rolled-back",
+        About::Volume(name.as_str()),
+        done.text.clone(),
+    );
     Ok(done)
 }
 

@@ -14,6 +14,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::replicas::replica_nodes;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::rpc::{Finding, Reply, Request, VerifyRequest};
+use flocker_agent::state::events::About;
 use flocker_api::{ApiError, CopyCheck, ErrorCode};
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId, WallTime};
@@ -249,7 +250,7 @@ impl Scrub<'_> {
     fn event(&self, kind: &str, text: &str) {
         let (cx, volume) = (self.cx, self.spec.name.as_str());
         tracing::warn!(volume, "{text}");
-        cx.events.add_news(cx.clock.wall(), kind, volume, text.to_owned());
+        cx.events.add_news(cx.clock.wall(), kind, About::Volume(volume), text.to_owned());
     }
 
     /// Has a replica give its copy up, and sends it a new one.

@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
+use flocker_access::annotations::TRASHED_FROM;
+use flocker_access::owners::Owners;
 use flocker_agent::catalog::selector::format_time;
 use flocker_agent::context::Context;
+use flocker_agent::context::error::of_map;
 use flocker_agent::context::lookup::find_volume;
 use flocker_agent::volume::pending_edits::{self, waits};
 use flocker_api::{ApiError, ErrorCode, VolumeChanged};
@@ -42,9 +45,21 @@ pub async fn remove(
         let text = format!("volume {name} would be in the trash until {}", format_time(until));
         return Ok(VolumeChanged { dry_run, ..changed(name, text) });
     }
+    note_project(cx, &volume.spec)?;
     let policy = VolumePolicy { trash: Some(Trash { since, until }), ..volume.spec.policy.clone() };
     let wanted = VolumeSpec { policy, ..volume.spec.clone() };
     amend(cx, &volume, &wanted, text).await
+}
+
+/// Records whose volume this is, because another project may take its name while it is in the trash.
+fn note_project(cx: &Context, volume: &VolumeSpec) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let change = match Owners::of(&view).volumes.remove(&volume.name) {
+        Some(project) => TRASHED_FROM.set(&volume.id, &(project, volume.name.clone())),
+        None if TRASHED_FROM.contains(&view, &volume.id) => TRASHED_FROM.remove(&volume.id),
+        None => return Ok(()),
+    };
+    cx.map.edit_annotated(&[], &[change]).map_err(|error| of_map(&error))
 }
 
 /// Takes a volume out of the trash.
@@ -54,7 +69,7 @@ pub async fn undelete(
     new_name: Option<Name>,
 ) -> Result<VolumeChanged, ApiError> {
     let view = cx.map_view();
-    let volume = find_trashed(&view, which)?;
+    let volume = find_trashed(&view, which, |_| true)?;
     let name = new_name.unwrap_or_else(|| volume.spec.name.clone());
     if view.volume_named(&name).is_some() {
         let text = format!("another volume named {name} already exists");
@@ -67,9 +82,14 @@ pub async fn undelete(
     amend(cx, volume, &wanted, text).await
 }
 
-/// The volume in the trash with this name, or with an id that begins or ends so.
-fn find_trashed<'a>(view: &'a MapView, which: &str) -> Result<&'a Listed<VolumeSpec>, ApiError> {
-    let trashed = || view.volumes().filter(|v| v.spec.policy.trash.is_some());
+/// The volume in the trash with this name, or with an id that begins or ends so, among those that the caller may see.
+pub fn find_trashed<'a>(
+    view: &'a MapView,
+    which: &str,
+    is_visible: impl Fn(VolumeId) -> bool,
+) -> Result<&'a Listed<VolumeSpec>, ApiError> {
+    let trashed =
+        || view.volumes().filter(|v| v.spec.policy.trash.is_some() && is_visible(v.spec.id));
     let by_id = |id: VolumeId| {
         let id = id.to_string();
         which.len() >= 4 && (id.starts_with(which) || id.ends_with(which))

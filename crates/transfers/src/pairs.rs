@@ -13,6 +13,7 @@ use flocker_agent::context::error::of_map;
 use flocker_agent::context::{Context, barrier, lookup, placement};
 use flocker_agent::rpc::{AddedRequest, ReplicaAction};
 use flocker_agent::service::pairs::{ask, keep_as_precaution, keep_replicas, store, volume_of};
+use flocker_agent::state::events::About;
 use flocker_agent::state::pairs::{
     BEFORE_RESYNC, Pair, UNFINISHED, is_stop_pending, kept_snapshots,
 };
@@ -231,7 +232,12 @@ async fn recover(
     text.extend(
         kept.iter().map(|branch| format!("; its previous data is kept as branch {branch}")),
     );
-    cx.events.add(cx.clock.wall(), "service.replaced", primary.name.as_str(), text.clone());
+    cx.events.add(
+        cx.clock.wall(),
+        "service.replaced",
+        About::Service(primary.name.as_str()),
+        text.clone(),
+    );
     let warnings = Vec::from_iter(await_rejoin(cx, replica).await);
     Ok(VolumeChanged { kept, warnings, ..changed(&operations::spec(cx, id)?.name, text) })
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use flocker_agent::context::lookup::find_volume;
 use flocker_agent::context::operation::{self, Operation};
+use flocker_agent::state::events::About;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::private::Hide as _;
 use flocker_api::{
@@ -204,7 +205,12 @@ impl Coordinator {
     ) -> Vec<String> {
         let (cx, on) = (&self.cx, &machine.name);
         let text = format!("project {project} was taken over from Docker Compose on {on}");
-        cx.events.add(cx.clock.wall(), "project.taken-over", project.as_str(), text);
+        cx.events.add(
+            cx.clock.wall(),
+            "project.taken-over",
+            About::Project(project.as_str()),
+            text,
+        );
         let mark = TAKEN_OVER.set(project, &machine.survey.daemon);
         if let Err(error) = cx.map.edit_annotated(&[], &[mark]) {
             warnings.push(format!("status will not report Docker Compose's return: {error}"));

@@ -11,6 +11,7 @@ use anyhow::Result;
 use flocker_agent::context::Context;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::state::events::About;
 use flocker_base::{BootTime, StoreId};
 use flocker_gossip::lease::LeaseConfig;
 use flocker_moves::context::MoveContext;
@@ -105,7 +106,7 @@ pub(crate) async fn watch(cx: Arc<MoveContext>, stop: CancellationToken) -> Resu
                 ),
             };
             tracing::error!("{text}");
-            cx.events.add(cx.clock.wall(), "node.clock", cx.name.as_str(), text);
+            cx.events.add(cx.clock.wall(), "node.clock", About::Cluster(cx.name.as_str()), text);
             cx.wake.for_all();
         }
         if astray.is_some() {

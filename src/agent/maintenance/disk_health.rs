@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use flocker_agent::context::Context;
 use flocker_agent::node::disk_activity::DiskActivity;
+use flocker_agent::state::events::About;
 use flocker_replicate::BackendError;
 use flocker_tasks::spawn_blocking;
 use tokio::task::JoinError;
@@ -114,7 +115,7 @@ fn note(cx: &Context, dead: Option<String>) {
         }
         None => format!("the volume disk of {} is writable again", cx.name),
     };
-    cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "node.disk", About::Cluster(cx.name.as_str()), text);
     cx.wake.for_all();
 }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_access::owners::Owners;
 use flocker_agent::context::Context;
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::rpc::Request;
+use flocker_agent::state::events::About;
 use flocker_agent::volume::rewinds;
 use flocker_base::{Name, StoreId};
 use flocker_gossip::map::MapView;
@@ -21,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 const BATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// A crash loses the events of at most so many batches.
 const BATCHES_PER_SAVE: u32 = 10;
+const SERVICE_REMOVED: &str = "service.removed";
 const TOLD_AT_ONCE: usize = 16;
 const TELL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,9 +60,7 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
         stop.run_until_cancelled(news.next_round(BATCH_INTERVAL, has_news)).await;
         let now = cx.map_view();
         if !Arc::ptr_eq(&before, &now) {
-            for (kind, subject, text) in changes(&before, &now, |it| cx.name_of(it)) {
-                cx.events.add(cx.clock.wall(), kind, subject.as_str(), text);
-            }
+            note_changes(&cx, &before, &now);
         }
         before = now;
         batches = batches.wrapping_add(1);
@@ -73,14 +74,27 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
     Ok(())
 }
 
+fn note_changes(cx: &Context, before: &MapView, now: &MapView) {
+    let events = changes(before, now, |it| cx.name_of(it));
+    if events.is_empty() {
+        return;
+    }
+    let former = Owners::of(before);
+    let present = Owners::of(now);
+    for (kind, about, text) in events {
+        let owners = if kind == SERVICE_REMOVED { &former } else { &present };
+        cx.events.add_among(owners, cx.clock.wall(), kind, about, text);
+    }
+}
+
 /// The kind, the subject and the text of each event between two states of the map.
-fn changes(
-    before: &MapView,
-    now: &MapView,
+fn changes<'a>(
+    before: &'a MapView,
+    now: &'a MapView,
     name_of: impl Fn(StoreId) -> Name,
-) -> Vec<(&'static str, Name, String)> {
+) -> Vec<(&'static str, About<'a>, String)> {
     let mut events = Vec::new();
-    let mut add = |kind, name: &Name, text| events.push((kind, name.clone(), text));
+    let mut add = |kind, about: About<'a>, text| events.push((kind, about, text));
     for new in now.services() {
         let (kind, what) = match before.service(&new.id) {
             None => ("service.deployed", "deployed".to_owned()),
@@ -94,10 +108,14 @@ fn changes(
             }
             Some(_) => ("service.updated", "updated".to_owned()),
         };
-        add(kind, &new.name, format!("service {} was {what}", new.name));
+        add(kind, About::Service(new.name.as_str()), format!("service {} was {what}", new.name));
     }
     for old in before.services().filter(|it| now.service(&it.id).is_none()) {
-        add("service.removed", &old.name, format!("service {} was removed", old.name));
+        add(
+            SERVICE_REMOVED,
+            About::Service(old.name.as_str()),
+            format!("service {} was removed", old.name),
+        );
     }
     for new in now.placements() {
         let old = before.placement(&new.volume).filter(|it| it.holder != new.holder);
@@ -109,7 +127,7 @@ fn changes(
             } else {
                 format!("volume {name} moved from {from} to {to}")
             };
-            add("volume.master-changed", name, text);
+            add("volume.master-changed", About::Volume(name.as_str()), text);
         }
     }
     for (id, rewind) in REWIND.all(now) {
@@ -118,7 +136,7 @@ fn changes(
         if let Some(volume) = before.volume(&id).filter(|_| is_new)
             && let Some(text) = rewinds::describe(now, id, &rewind, &name_of)
         {
-            add("volume.failed-over", &volume.name, text);
+            add("volume.failed-over", About::Volume(volume.name.as_str()), text);
         }
     }
     events
@@ -135,7 +153,7 @@ mod tests {
         let cluster = TestCluster::start(3).await;
         let cx = &cluster.nodes[0].cx;
         for kind in ["pool.low", "lease.late"] {
-            cx.events.add(cx.clock.wall(), kind, "subject", "text".to_owned());
+            cx.events.add(cx.clock.wall(), kind, About::Cluster("subject"), "text".to_owned());
         }
         for node in cluster.nodes.iter().chain(&cluster.nodes) {
             tell_peers(&node.cx).await;

@@ -10,6 +10,7 @@ use flocker_agent::context::Context;
 use flocker_agent::node::erasure::FormerCluster;
 use flocker_agent::node::removed::{Erasure, Refused};
 use flocker_agent::node::state_dir::StateDir;
+use flocker_agent::state::events::About;
 use flocker_base::{Clock, StoreId};
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
@@ -168,7 +169,7 @@ fn tell(cx: &Context, view: &MapView, told: &mut BTreeSet<StoreId>) {
         let Some(node) = view.node(&store).filter(|_| told.insert(store)) else { continue };
         let (name, region) = (&node.spec.name, &node.spec.region);
         let text = format!("{name} ({region}) was removed from the cluster");
-        cx.events.add(cx.clock.wall(), "node.removed", name.as_str(), text);
+        cx.events.add(cx.clock.wall(), "node.removed", About::Cluster(name.as_str()), text);
     }
 }
 

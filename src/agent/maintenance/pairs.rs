@@ -8,6 +8,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::placement::master_of;
 use flocker_agent::rpc::ReplicaAction;
 use flocker_agent::service::pairs::{ask, keep_during_outage, store};
+use flocker_agent::state::events::About;
 use flocker_agent::state::pairs::{Pair, is_promoted};
 use flocker_agent::volume::pending_edits;
 use flocker_base::{ServiceId, StoreId};
@@ -139,6 +140,6 @@ async fn restore_frequent_snapshots(
     let interval = humantime::format_duration(usual.snapshot_interval);
     let text =
         format!("{} is a fixed primary, and now has a snapshot every {interval}", primary.name);
-    cx.events.add(cx.clock.wall(), "volume.changed", new.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.changed", About::Volume(new.name.as_str()), text);
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use flocker_agent::context::Context;
+use flocker_agent::state::events::About;
 use flocker_base::sync::locked;
 use flocker_replicate::btrfs::{Backing, Pool};
 use flocker_tasks::spawn_blocking;
@@ -99,7 +100,7 @@ pub(crate) async fn recover(cx: &Context, pool: Option<Pool>) -> PoolFailed {
         if failed && failed_before && cx.map.has_room() && cx.now() >= earliest {
             let text = format!("the agent of {} restarts to remount its failed pool", cx.name);
             tracing::warn!("{text}");
-            cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
+            cx.events.add(cx.clock.wall(), "node.disk", About::Cluster(cx.name.as_str()), text);
             let was_stable = cx.now() > earliest + STABLE_UPTIME;
             let before = if was_stable { 0 } else { PoolFailed::restarts() };
             return PoolFailed { restarts: before.saturating_add(1) };

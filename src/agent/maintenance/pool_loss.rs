@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::node::storage::loss::Site;
+use flocker_agent::state::events::About;
 use flocker_tasks::spawn_blocking;
 
 use super::pool::PoolFailed;
@@ -38,7 +39,7 @@ fn report(cx: &Context, site: &Site, loss: Option<&str>) {
     site.mark(loss.is_some());
     let text = format!("node {}: {}", cx.name, loss.unwrap_or("its pool file is back"));
     tracing::warn!("{text}");
-    cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "node.disk", About::Cluster(cx.name.as_str()), text);
     cx.wake.for_all();
 }
 
@@ -60,7 +61,7 @@ pub(crate) async fn watch(cx: &Context, watcher: Option<&Watcher>) -> PoolFailed
         if is_due {
             let text = format!("the agent of {} restarts to open its pool", cx.name);
             tracing::warn!("{text}");
-            cx.events.add(cx.clock.wall(), "node.disk", cx.name.as_str(), text);
+            cx.events.add(cx.clock.wall(), "node.disk", About::Cluster(cx.name.as_str()), text);
             return PoolFailed { restarts: PoolFailed::restarts().saturating_add(1) };
         }
     }

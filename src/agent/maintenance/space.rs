@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use flocker_agent::context::Context;
 use flocker_agent::service::updates::keep_snapshots;
+use flocker_agent::state::events::About;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Head, StoreId, VolumeId};
 use flocker_releases_core::restore_points::pins::is_short;
@@ -58,7 +59,7 @@ async fn measure_pool(cx: &Context) -> Option<PoolSpace> {
     }
     if pool.is_some_and(PoolSpace::is_low) && !before.is_some_and(PoolSpace::is_low) {
         let text = format!("the pool of node {} is low on space", cx.name);
-        cx.events.add_news(cx.clock.wall(), "pool.low", cx.name.as_str(), text);
+        cx.events.add_news(cx.clock.wall(), "pool.low", About::Cluster(cx.name.as_str()), text);
     }
     pool
 }
@@ -86,7 +87,7 @@ fn report(cx: &Context, volume: VolumeId, summary: &Summary) {
          (between {oldest} and {newest}), because the pool is nearly full",
         cx.name
     );
-    cx.events.add(cx.clock.wall(), "snapshots.thinned", &name, text);
+    cx.events.add(cx.clock.wall(), "snapshots.thinned", About::Volume(&name), text);
     for replica in released {
         let text = format!(
             "volume {name}: removed the replication base of {}, because replication to it fails \
@@ -95,7 +96,7 @@ fn report(cx: &Context, volume: VolumeId, summary: &Summary) {
             cx.name
         );
         tracing::warn!("{text}");
-        cx.events.add(cx.clock.wall(), "snapshots.base-released", &name, text);
+        cx.events.add(cx.clock.wall(), "snapshots.base-released", About::Volume(&name), text);
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flocker_agent::context::Context;
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::rpc::{Reply, Request};
+use flocker_agent::state::events::About;
 use flocker_base::clock::millis;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId, WallTime};
@@ -125,7 +126,7 @@ fn report(cx: &Context, verdict: Option<Ordering>) {
     if locked(&cx.health.clock_offset).replace(format!("its clock {problem}")).is_none() {
         let text = format!("the clock of {} {problem}", cx.name);
         tracing::warn!("{text}");
-        cx.events.add(cx.clock.wall(), kind, cx.name.as_str(), text);
+        cx.events.add(cx.clock.wall(), kind, About::Cluster(cx.name.as_str()), text);
     }
 }
 

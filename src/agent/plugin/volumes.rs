@@ -10,6 +10,7 @@ use flocker_agent::context::placement::hosts_for_volumes;
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::SnapshotCommand;
 use flocker_agent::state::docker_volumes::names;
+use flocker_agent::state::events::About;
 use flocker_agent::volume::log_directory;
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::{Edit, Listed, MapView};
@@ -318,6 +319,6 @@ async fn by_hand_alone(cx: &Context, volume: &VolumeSpec) -> Result<(), String> 
     if let Some(waits) = changed.warnings.first() {
         return Err(format!("{waits}; try again in a moment"));
     }
-    cx.events.add(cx.clock.wall(), "volume.by-hand", volume.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.by-hand", About::Volume(volume.name.as_str()), text);
     Ok(())
 }

@@ -21,6 +21,7 @@ mod audit;
 mod previews;
 mod routes;
 mod streams;
+mod subjects;
 
 /// An administrator has deployed it. No word with `other` in it may reach a token of `shop`.
 const OTHER: &str = "

@@ -13,7 +13,7 @@ use flocker_protocol::session::{self, Action};
 use serde_json::Value;
 
 use super::printable;
-use crate::visible::Owners;
+use crate::owners::Owners;
 
 const MAX_ACTION_CHARS: usize = 200;
 

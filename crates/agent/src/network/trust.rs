@@ -12,6 +12,7 @@ use flocker_records::nodes::is_removed;
 
 use crate::context::capabilities::Capability;
 use crate::context::{Context, error};
+use crate::state::events::About;
 use crate::state::network::VxlanReport;
 
 const MAX_RANGES: usize = 64;
@@ -57,7 +58,12 @@ pub fn change(cx: &Context, request: &TrustRequest) -> Result<(), ApiError> {
         (NETWORK_TRUST.set(&range, &()), "network.trusted", "now")
     };
     cx.map.edit_annotated(&[], &[annotation]).map_err(|it| error::of_map(&it))?;
-    cx.events.add(cx.clock.wall(), kind, &range, format!("the network {range} is {state} trusted"));
+    cx.events.add(
+        cx.clock.wall(),
+        kind,
+        About::Cluster(&range),
+        format!("the network {range} is {state} trusted"),
+    );
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use flocker_tasks::supervisor::Supervisor;
 
 use crate::context::Context;
 use crate::context::error::of_map;
+use crate::state::events::About;
 use crate::state::gate::{Permit, Unconditional};
 use crate::state::runs::one_off::is_one_off;
 
@@ -125,7 +126,7 @@ async fn pass(
     write(cx, changes).await?;
     for ServiceSpec { name, .. } in new.into_values() {
         let text = format!("{name} was stopped through Docker on {}", cx.name);
-        cx.events.add(cx.clock.wall(), "service.docker-stop", name.as_str(), text);
+        cx.events.add(cx.clock.wall(), "service.docker-stop", About::Service(name.as_str()), text);
     }
     *marked = next;
     Ok(())

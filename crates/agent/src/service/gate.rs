@@ -14,6 +14,7 @@ use crate::context::capabilities::{self, Capability};
 use crate::context::rpc_client::call_peer;
 use crate::context::{Context, lookup};
 use crate::rpc::AddedRequest;
+use crate::state::events::About;
 use crate::state::gate::{Facts, Intent, Obstacle, Permit, may_disrupt};
 use crate::state::locks::VolumeLock;
 use crate::state::runs::one_off::belongs_to;
@@ -102,7 +103,12 @@ pub(crate) fn permit_for_start(
 pub(crate) fn note_wait(cx: &Context, service: &ServiceSpec, obstacle: &Obstacle) {
     if obstacle.is_work() {
         let text = format!("{} waits to change its volume: {obstacle}", service.name);
-        cx.events.add_news(cx.clock.wall(), "service.waiting", service.name.as_str(), text);
+        cx.events.add_news(
+            cx.clock.wall(),
+            "service.waiting",
+            About::Service(service.name.as_str()),
+            text,
+        );
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use flocker_access::annotations::TRASHED_FROM;
 use flocker_api::ApiError;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Name, ServiceId, StoreId};
@@ -234,6 +235,8 @@ pub fn publish(cx: &Context, found: &BTreeMap<String, String>) {
     );
     let rewound = REWIND.keys(&view).filter(|volume| view.is_volume_deleted(volume));
     changes.extend(rewound.map(|volume| REWIND.remove(&volume)));
+    let purged = TRASHED_FROM.keys(&view).filter(|volume| view.is_volume_deleted(volume));
+    changes.extend(purged.map(|volume| TRASHED_FROM.remove(&volume)));
     let kept = FILES_KEPT.keys(&view).filter(|(volume, _)| view.is_volume_deleted(volume));
     changes.extend(kept.map(|key| FILES_KEPT.remove(&key)));
     let is_obsolete = |(id, node): &(ServiceId, StoreId)| *node == cx.me && is_gone(id);

@@ -23,6 +23,7 @@ use crate::context::placement::master_of;
 use crate::context::rpc_client::query_peer;
 use crate::context::{Context, lookup, operation};
 use crate::rpc::{AddedRequest, ReplicaAction, ReplicaAnswer};
+use crate::state::events::About;
 use crate::state::operation_records::Subject;
 use crate::state::pairs::{self, BEFORE_RESYNC, Pair, UNFINISHED};
 use crate::state::snapshot_names;
@@ -185,7 +186,7 @@ pub fn store(cx: &Context, changes: &[Annotation]) -> Result<(), ApiError> {
 fn report(cx: &Context, replica: &ServiceSpec, snapshot: &str) -> String {
     let name = replica.name.as_str();
     let text = format!("the data of read replica {name} is kept as its snapshot {snapshot}");
-    cx.events.add(cx.clock.wall(), "service.data-kept", name, text.clone());
+    cx.events.add(cx.clock.wall(), "service.data-kept", About::Service(name), text.clone());
     text
 }
 

@@ -28,6 +28,7 @@ use crate::context::Context;
 use crate::context::lookup::remote_master;
 use crate::context::rpc_client::call_peer;
 use crate::rpc::Request;
+use crate::state::events::About;
 use crate::state::runs::Run;
 
 /// The shortest time between two looks at the instances, so that their changes share a write.
@@ -209,7 +210,7 @@ async fn record_exit(cx: &Context, spec: &ServiceSpec, (revision, code): (u64, i
                 "{} exited with code {code} on {} and will not be restarted",
                 spec.name, cx.name
             );
-            return cx.events.add(cx.clock.wall(), kind, spec.name.as_str(), text);
+            return cx.events.add(cx.clock.wall(), kind, About::Service(spec.name.as_str()), text);
         }
         tokio::time::sleep(RETRY).await;
     }

@@ -33,6 +33,7 @@ pub use client::SaveError;
 use pace::Pace;
 
 use crate::context::Context;
+use crate::state::events::About;
 use crate::state::runs::unsaved::Unsaved;
 
 /// The names of the servers' processes.
@@ -233,7 +234,7 @@ pub async fn save(cx: &Context, volume: VolumeId) -> Result<(), SaveError> {
         let name = listed.name.as_str();
         let text =
             format!("a snapshot of {name} may lack what its server holds in memory: {error}");
-        cx.events.add_news(cx.clock.wall(), "snapshot.not-readied", name, text);
+        cx.events.add_news(cx.clock.wall(), "snapshot.not-readied", About::Volume(name), text);
     }
     outcome
 }

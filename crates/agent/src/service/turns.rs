@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::context::capabilities::{self, Capability};
 use crate::rpc::{self, AddedRequest, MemberState};
 use crate::service::{gate, resizing};
+use crate::state::events::About;
 use crate::state::gate::{Facts, Intent, Obstacle, may_disrupt};
 use crate::state::turns::{Claim, Grant, Member, Wait};
 
@@ -301,7 +302,12 @@ async fn try_restart(
         }
         Err(Obstacle::Turn(_, why)) if why != Wait::Primary => {
             let text = format!("the restart of {} waits: {why}", service.name);
-            cx.events.add_news(cx.clock.wall(), "service.waiting", service.name.as_str(), text);
+            cx.events.add_news(
+                cx.clock.wall(),
+                "service.waiting",
+                About::Service(service.name.as_str()),
+                text,
+            );
         }
         Err(obstacle) => gate::note_wait(cx, service, &obstacle),
     }

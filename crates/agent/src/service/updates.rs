@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::context::capabilities::{self, Capability};
 use crate::context::error::StepError;
+use crate::state::events::About;
 use crate::state::stateless::{definition, id_of};
 use crate::state::{operation_records, snapshot_names};
 
@@ -127,7 +128,7 @@ fn announce(
     let record = |(key, service, (kind, text)): (_, &ServiceSpec, (&str, String))| {
         if !before.contains(&key) {
             tracing::warn!("{text}");
-            cx.events.add(cx.clock.wall(), kind, service.name.as_str(), text);
+            cx.events.add(cx.clock.wall(), kind, About::Service(service.name.as_str()), text);
         }
         key
     };

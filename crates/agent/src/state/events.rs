@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use flocker_access::owners::Owners;
 use flocker_api::{EventEntry, EventList, ServiceFailure};
 use flocker_base::sync::locked;
 use flocker_base::{Clock, Name, ServiceId, WallTime, durable};
@@ -19,10 +20,12 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+mod about;
 mod failures;
 
 use super::changes::Changes;
 use crate::names::Names;
+pub use about::About;
 use failures::Failures;
 
 /// The most events that are kept; the oldest give way.
@@ -106,9 +109,30 @@ impl EventLog {
     }
 
     /// Adds an event: what kind it is, whom it is about, and a line for people.
-    pub fn add(&self, at: WallTime, kind: &str, subject: &str, text: String) {
-        let (kind, subject) = (kind.to_owned(), subject.to_owned());
-        let mut event = EventEntry { sequence: 0, at, kind, subject, text };
+    pub fn add(&self, at: WallTime, kind: &str, about: About<'_>, text: String) {
+        let view = self.names.view().filter(|_| !matches!(about, About::Cluster(_)));
+        let owners = view.map(|view| Owners::of(&view)).unwrap_or_default();
+        self.add_among(&owners, at, kind, about, text);
+    }
+
+    /// The same, with the owners at the time of the event. Its project is stored, because its subject's name may later
+    /// be another project's.
+    pub fn add_among(
+        &self,
+        owners: &Owners,
+        at: WallTime,
+        kind: &str,
+        about: About<'_>,
+        text: String,
+    ) {
+        let mut event = EventEntry {
+            sequence: 0,
+            at,
+            kind: kind.to_owned(),
+            subject: about.name().to_owned(),
+            project: about.project(owners),
+            text,
+        };
         event.text = self.names.resolve(&event.text);
         if is_shared(&event) {
             let mut outbox = locked(&self.outbox);
@@ -141,7 +165,14 @@ impl EventLog {
         for event in events.into_iter().filter(is_shared).take(MAX_SHARED) {
             let cut = |text: String| text.chars().take(MAX_IMPORTED_CHARS).collect();
             let (kind, subject, text) = (cut(event.kind), cut(event.subject), cut(event.text));
-            self.append(EventEntry { sequence: 0, at, kind, subject, text });
+            self.append(EventEntry {
+                sequence: 0,
+                at,
+                kind,
+                subject,
+                project: event.project,
+                text,
+            });
         }
     }
 
@@ -157,14 +188,14 @@ impl EventLog {
     }
 
     /// Adds an event, unless the newest about its subject says the same.
-    pub fn add_news(&self, at: WallTime, kind: &str, subject: &str, text: String) {
+    pub fn add_news(&self, at: WallTime, kind: &str, about: About<'_>, text: String) {
         let resolved = self.names.resolve(&text);
         let told = |ring: &VecDeque<EventEntry>| {
-            let newest = ring.iter().rev().find(|e| e.subject == subject);
+            let newest = ring.iter().rev().find(|e| e.subject == about.name());
             newest.is_some_and(|e| e.text == resolved && e.sequence > self.loaded)
         };
         if !told(&locked(&self.ring)) {
-            self.add(at, kind, subject, text);
+            self.add(at, kind, about, text);
         }
     }
 
@@ -204,7 +235,7 @@ impl EventLog {
         locked(&self.failures).add(service.id, node, at, &self.names.resolve(why)).has_fault |=
             is_fault;
         let text = format!("{} on {node}: {why}", service.name);
-        self.add_news(at, "service.failed", service.name.as_str(), text);
+        self.add_news(at, "service.failed", About::Service(service.name.as_str()), text);
     }
 
     /// A service's failures, the newest first.
@@ -267,12 +298,12 @@ impl EventLog {
                     let Some(news) = self.news_of(&event.name, event.kind) else { continue };
                     event.kind = news;
                     let (kind, text) = of_node(&event);
-                    self.add(clock.wall(), kind, event.name.as_str(), text);
+                    self.add(clock.wall(), kind, About::Cluster(event.name.as_str()), text);
                 }
                 Err(broadcast::error::RecvError::Lagged(missed)) => {
                     let text =
                         format!("{missed} node events were dropped because they arrived too fast");
-                    self.add(clock.wall(), "events.missed", "events", text);
+                    self.add(clock.wall(), "events.missed", About::Cluster("events"), text);
                 }
                 Err(broadcast::error::RecvError::Closed) => return stop.cancelled().await,
             }
@@ -313,7 +344,7 @@ mod tests {
         let log = EventLog::default();
         assert_eq!(log.after(0, Duration::ZERO).await, EventList::default());
         for n in 0..1005 {
-            log.add(AT, "node.joined", "a", format!("{n}"));
+            log.add(AT, "node.joined", About::Cluster("a"), format!("{n}"));
         }
         let all = log.after(0, Duration::ZERO).await;
         assert_eq!((all.events.len(), all.missed, all.newest), (MAX_EVENTS, 5, 1005));
@@ -326,9 +357,9 @@ mod tests {
             "of another run"
         );
         let newest = log.after(0, Duration::ZERO).await.newest;
-        log.add_news(AT, "election.asked", "data", "a asks".to_owned());
-        log.add(AT, "node.joined", "b", "b joined".to_owned());
-        log.add_news(AT, "election.asked", "data", "a asks".to_owned());
+        log.add_news(AT, "election.asked", About::Cluster("data"), "a asks".to_owned());
+        log.add(AT, "node.joined", About::Cluster("b"), "b joined".to_owned());
+        log.add_news(AT, "election.asked", About::Cluster("data"), "a asks".to_owned());
         assert_eq!(log.after(newest, Duration::ZERO).await.events.len(), 2, "said once");
     }
 
@@ -341,7 +372,7 @@ mod tests {
             ("node.left", Some(EventKind::Returned)),
             ("node.removed", Some(EventKind::Joined)),
         ] {
-            log.add(AT, last, "a", String::new());
+            log.add(AT, last, About::Cluster("a"), String::new());
             assert_eq!(log.news_of(&node, EventKind::Joined), expected, "{last}");
         }
     }
@@ -353,7 +384,7 @@ mod tests {
         durable::write_plain(&file, b"[{", 0o600).expect("writes");
         for count in 1..=2 {
             let log = EventLog::open(file.clone());
-            log.add_news(AT, "image.missing", "a", "again".to_owned());
+            log.add_news(AT, "image.missing", About::Cluster("a"), "again".to_owned());
             assert!(log.is_unsaved());
             log.save();
             let all = log.after(0, Duration::ZERO).await;
@@ -374,7 +405,7 @@ mod tests {
         assert_eq!(began.elapsed(), Duration::from_secs(25), "bounded");
         let (waiting, adding) = (log.after(0, Duration::from_secs(9)), async {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            log.add(AT, "node.left", "a", "x".to_owned());
+            log.add(AT, "node.left", About::Cluster("a"), "x".to_owned());
         });
         let (list, ()) = tokio::join!(waiting, adding);
         assert_eq!((list.events.len(), began.elapsed()), (1, Duration::from_secs(26)));

@@ -8,6 +8,7 @@ use flocker_gossip::model::VolumeSpec;
 
 use super::reconcile::CampaignReason;
 use crate::context::Context;
+use crate::state::events::About;
 
 /// This node begins to ask for a volume.
 pub(crate) fn campaign(cx: &Context, volume: &VolumeSpec, rank: u32, reason: CampaignReason) {
@@ -35,7 +36,7 @@ pub(crate) fn lease_event(cx: &Context, event: &LeaseEvent) {
 }
 
 fn add(cx: &Context, kind: &str, volume: &str, text: String) {
-    cx.events.add_news(cx.clock.wall(), kind, volume, text);
+    cx.events.add_news(cx.clock.wall(), kind, About::Cluster(volume), text);
 }
 
 fn name(cx: &Context, volume: VolumeId) -> String {

@@ -22,6 +22,7 @@ use crate::context::Context;
 use crate::context::error::StepError;
 use crate::context::replicas::failover_candidates;
 use crate::context::takeover::lacks_shared_storage;
+use crate::state::events::About;
 use crate::state::gate::Permit;
 
 /// Time to fetch a fresher snapshot during an election.
@@ -208,7 +209,7 @@ async fn step_down(cx: &Context, volume: &VolumeSpec, epoch: Epoch) -> Result<()
     };
     let text = format!("{} is stepping down as master of {}: {why}", cx.name, volume.name);
     tracing::error!(volume = %volume.name, %epoch, "{text}");
-    cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.given-up", About::Volume(volume.name.as_str()), text);
     if !wrote {
         cx.leases.release(volume.id, None).await?;
         return Ok(());

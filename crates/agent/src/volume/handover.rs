@@ -17,6 +17,7 @@ use crate::context::rpc_client::call_peer;
 use crate::context::{Context, succession};
 use crate::rpc::{Reply, Request};
 use crate::service::local_data::carrier::Carrier;
+use crate::state::events::About;
 use crate::state::masters::Masters;
 
 /// Time for a copy to get what it lacks.
@@ -76,7 +77,12 @@ pub async fn transfer_to_any(
             }
             let text =
                 format!("{} leaves {} as in a failover: {}", volume.name, cx.name, error.message);
-            cx.events.add(cx.clock.wall(), "volume.given-up", volume.name.as_str(), text);
+            cx.events.add(
+                cx.clock.wall(),
+                "volume.given-up",
+                About::Volume(volume.name.as_str()),
+                text,
+            );
         }
         return transfer(cx, volume, epoch, successor).await.map(|()| successor);
     }
@@ -162,7 +168,7 @@ pub async fn release(cx: &Context, volume: &VolumeSpec, to: StoreId) -> Result<(
         cx.map.edit_annotated(&[], &[record]).map_err(|it| of_map(&it))?;
     }
     let text = format!("{} is transferring {} to {}", cx.name, volume.name, cx.name_of(to));
-    cx.events.add(cx.clock.wall(), "lease.given", volume.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "lease.given", About::Cluster(volume.name.as_str()), text);
     let released = cx.leases.release(volume.id, Some(to)).await;
     released.map(drop).map_err(|e| {
         ApiError::new(

@@ -19,6 +19,7 @@ use flocker_tasks::supervisor::Supervisor;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::state::events::About;
 use crate::state::promoted::{Promoted, PromotedError};
 
 /// Time between two tries to end what was begun in a service that is frozen.
@@ -92,7 +93,7 @@ async fn instance(cx: &Context, volume: VolumeId) -> Option<Instance> {
 
 fn tell(cx: &Context, kind: &str, volume: &Name, text: String) {
     tracing::warn!(%volume, "{text}");
-    cx.events.add_news(cx.clock.wall(), kind, volume.as_str(), text);
+    cx.events.add_news(cx.clock.wall(), kind, About::Volume(volume.as_str()), text);
 }
 
 #[async_trait]

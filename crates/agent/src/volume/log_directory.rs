@@ -19,6 +19,7 @@ use flocker_tasks::spawn_blocking;
 use crate::context::Context;
 use crate::context::capabilities::{self, Capability};
 use crate::context::error::StepError;
+use crate::state::events::About;
 
 /// The target of each mount of a volume, with its path in the volume. `whole` is that of a plain mount.
 fn mounts<'a>(
@@ -132,7 +133,7 @@ pub(super) async fn reconcile(cx: &Context, spec: &VolumeSpec) -> Result<(), Ste
         locked(&cx.health.log_obstacles).insert(volume, why);
     } else if !is_in_place {
         let text = format!("the log directory of {} is now {place} of {}", spec.name, cx.name);
-        cx.events.add(cx.clock.wall(), kind, spec.name.as_str(), text);
+        cx.events.add(cx.clock.wall(), kind, About::Volume(spec.name.as_str()), text);
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ use super::reconcile::{Lease, ObservedState};
 use super::{presence, services};
 use crate::context::Context;
 use crate::context::error::StepError;
+use crate::state::events::About;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -79,7 +80,7 @@ async fn accept(cx: &Context, spec: &VolumeSpec, epoch: Epoch) -> Result<(), Ste
     super::rewinds::note_replacement(cx, volume).await;
     cx.volumes.presence.forget(volume);
     let text = format!("volume {} continues on {} with the data that was left", spec.name, cx.name);
-    cx.events.add(cx.clock.wall(), "volume.lost", spec.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.lost", About::Volume(spec.name.as_str()), text);
     presence::publish(cx).await;
     Ok(())
 }

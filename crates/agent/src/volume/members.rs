@@ -15,6 +15,7 @@ use super::{log_directory, services};
 use crate::context::Context;
 use crate::context::error::StepError;
 use crate::service::{bundles, gate};
+use crate::state::events::About;
 use crate::state::gate::{Obstacle, Permit};
 
 /// The most conflicting files that a message names.
@@ -163,7 +164,12 @@ fn report_conflicts(
             paths.join(", ")
         );
         tracing::warn!("{text}");
-        cx.events.add(cx.clock.wall(), "volume.files-kept", volume.name.as_str(), text);
+        cx.events.add(
+            cx.clock.wall(),
+            "volume.files-kept",
+            About::Volume(volume.name.as_str()),
+            text,
+        );
         Some(FILES_KEPT.set(&key, &(bundle, paths)))
     };
     if let Some(Err(error)) = change.map(|change| cx.map.edit_annotated(&[], &[change])) {

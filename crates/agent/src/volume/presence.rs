@@ -18,6 +18,7 @@ use crate::context::error::StepError;
 use crate::context::rpc_client::call_peer;
 use crate::context::{Context, edits};
 use crate::rpc::AddedRequest;
+use crate::state::events::About;
 use crate::state::presence::Loss;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -104,7 +105,7 @@ async fn check_writable(cx: &Context, volume: VolumeId, epoch: Epoch) -> Result<
             None => format!("the data of volume {name} is back on {}", cx.name),
         };
         tracing::warn!("{text}");
-        cx.events.add(cx.clock.wall(), "volume.lost", &name, text);
+        cx.events.add(cx.clock.wall(), "volume.lost", About::Volume(&name), text);
     }
     Ok(loss.is_none())
 }
@@ -116,7 +117,7 @@ async fn check_replica(cx: &Context, volume: VolumeId) -> Result<bool, StepError
     let Some(loss) = judge(had, false, found)? else { return Ok(true) };
     let name = cx.with_names(&volume.to_string());
     let text = format!("{} has lost its replica of volume {name}: {}", cx.name, loss.reason);
-    cx.events.add_news(cx.clock.wall(), "copy.lost", &name, text);
+    cx.events.add_news(cx.clock.wall(), "copy.lost", About::Volume(&name), text);
     let repaired = if is_damaged { repair(cx, volume).await } else { Ok(()) };
     correct_head(cx, volume).await;
     if let Some((_, master)) = cx.volumes.masters.of(volume).filter(|(_, master)| *master != cx.me)

@@ -27,6 +27,7 @@ use crate::context::placement::{
 };
 use crate::context::takeover::{lasting_obstacle, peer_can_take_over};
 use crate::context::{Context, colocation};
+use crate::state::events::About;
 use crate::state::replacement::Replacement;
 
 /// Time between two looks at the mesh. Its nodes are gone through for each volume.
@@ -231,7 +232,12 @@ pub(crate) async fn apply(
             let text = format!("the replicas of {} are now on {}", volume.name, names(&replicas));
             announce::publish_placement(cx, volume, epoch, move |_| replicas).await?;
             tracing::info!(volume = %volume.name, "{text}");
-            cx.events.add(cx.clock.wall(), "copies.changed", volume.name.as_str(), text);
+            cx.events.add(
+                cx.clock.wall(),
+                "copies.changed",
+                About::Volume(volume.name.as_str()),
+                text,
+            );
             Ok(())
         }
         Repair::Voters(voters) => {

@@ -16,6 +16,7 @@ use crate::context::rpc_client::call_peer;
 use crate::context::{Context, barrier};
 use crate::history::survey;
 use crate::rpc::{Reply, Request};
+use crate::state::events::About;
 
 /// Time for a master to say which snapshots it has.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,7 +76,7 @@ pub async fn discard(
         cx.name_of(master)
     );
     tracing::info!(volume = %volume.name, "{text}");
-    cx.events.add(cx.clock.wall(), "copy.discarded", volume.name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "copy.discarded", About::Volume(volume.name.as_str()), text);
     forget(cx, volume).await
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_base::{Epoch, Name, StoreId, VolumeId, WallTime};
+use flocker_base::{Epoch, Name, StoreId, VolumeId};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
 use flocker_records::annotations::REWIND;
@@ -69,14 +69,21 @@ pub fn describe(
     ))
 }
 
-/// Adds the recent failovers to the problems of the nodes that are down, and so to their alerts.
-pub fn explain_outages(cx: &Context, view: &MapView, now: WallTime, found: &mut [Finding]) {
+/// Adds the recent failovers to the problems of the nodes that are down, and so to their alerts. It leaves out the
+/// volumes that the reader may not see.
+pub fn explain_outages(
+    cx: &Context,
+    view: &MapView,
+    is_visible: impl Fn(VolumeId) -> bool,
+    found: &mut [Finding],
+) {
+    let now = cx.clock.wall();
     for finding in found.iter_mut().filter(|finding| finding.id.kind == Kind::NodeDown) {
         let is_own = |(_, rewind): &(VolumeId, Rewind)| {
             let from = rewind.failover.as_ref().map(|failover| cx.name_of(failover.from));
             from == finding.id.subject.node && now.saturating_since(rewind.at) < REPORT_PERIOD
         };
-        let own = REWIND.all(view).filter(is_own);
+        let own = REWIND.all(view).filter(is_own).filter(|(volume, _)| is_visible(*volume));
         let mut texts =
             Vec::from_iter(own.filter_map(|(volume, rewind)| {
                 describe(view, volume, &rewind, |it| cx.name_of(it))

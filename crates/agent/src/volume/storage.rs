@@ -18,6 +18,7 @@ use crate::context::capabilities::{self, Capability};
 use crate::context::error::StepError;
 use crate::context::{Context, operation};
 use crate::service::gate;
+use crate::state::events::About;
 use crate::state::gate::{Intent, Permit};
 use crate::state::operation_records::{Kind, Subject};
 
@@ -95,7 +96,12 @@ pub(super) async fn change_if_chosen(
             let text =
                 format!("volume {} stays on its storage until its next start: {error}", spec.name);
             tracing::warn!("{text}");
-            cx.events.add(cx.clock.wall(), "volume.storage-unchanged", spec.name.as_str(), text);
+            cx.events.add(
+                cx.clock.wall(),
+                "volume.storage-unchanged",
+                About::Volume(spec.name.as_str()),
+                text,
+            );
         }
         changed => changed?,
     }
@@ -129,6 +135,6 @@ async fn change(
         "volume {name} is now {place}. To delete its earlier snapshots and free their space: \
          flocker volume branch drop {name} {PREVIOUS_STORAGE}"
     );
-    cx.events.add(cx.clock.wall(), "volume.storage-changed", name.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.storage-changed", About::Volume(name.as_str()), text);
     Ok(())
 }

@@ -49,7 +49,7 @@ const CALLS: &[(&str, &str, TokenRole, Scope)] = &[
     ("GET", "/v1/nodes/by/{node}", Read, Cluster),
     ("GET", "/v1/recovery", Read, Cluster),
     ("GET", "/v1/usage/nodes/{node}", Read, Cluster),
-    ("GET", "/v1/usage/services/{name}", Read, Cluster),
+    ("GET", "/v1/usage/services/{name}", Read, Projects),
     ("GET", "/v1/network", Read, Cluster),
     ("POST", "/v1/projects", Deploy, Projects),
     ("POST", "/v1/projects/down", Deploy, Projects),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::operation::{self, Operation};
+use flocker_agent::state::events::About;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::Name;
@@ -237,7 +238,12 @@ impl Coordinator<'_> {
         let cx = &self.cx;
         let warnings = Box::pin(release::write(cx, op, task, plan)).await?;
         unless_stalled(self.user.warn(warnings)).await;
-        cx.events.add(cx.clock.wall(), "backup.restored", cx.name.as_str(), summary(&task.request));
+        cx.events.add(
+            cx.clock.wall(),
+            "backup.restored",
+            About::Cluster(cx.name.as_str()),
+            summary(&task.request),
+        );
         Ok(())
     }
 

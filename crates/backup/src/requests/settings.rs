@@ -4,6 +4,7 @@
 use flocker_agent::context::Context;
 use flocker_agent::context::edits::store;
 use flocker_agent::context::lookup::find_volume;
+use flocker_agent::state::events::About;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, StoreId};
 use flocker_protocol::backup::{BackupCommand, Enable, Enabled, Policy};
@@ -62,7 +63,7 @@ pub(super) async fn enable(user: &Reporter, request: Enable) -> Result<Enabled, 
     cx.events.add(
         cx.clock.wall(),
         "backup.enabled",
-        cx.name.as_str(),
+        About::Cluster(cx.name.as_str()),
         format!("backups go to {}", access.location),
     );
     let mut warnings = Vec::from_iter(
@@ -166,7 +167,7 @@ pub(super) async fn disable(cx: &Context) -> Result<(), ApiError> {
     cx.events.add(
         cx.clock.wall(),
         "backup.disabled",
-        cx.name.as_str(),
+        About::Cluster(cx.name.as_str()),
         "backups were switched off".to_owned(),
     );
     Ok(())

@@ -101,6 +101,7 @@ mod tests {
             at: WallTime::from_millis(second * 1000),
             kind: String::new(),
             subject: String::new(),
+            project: None,
             text: text.to_owned(),
         };
         let mut shown = Shown::default();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::{Context, edits};
+use flocker_agent::state::events::About;
 use flocker_agent::state::operation_records::Subject;
 use flocker_api::ApiError;
 use flocker_base::{Name, VolumeId};
@@ -112,7 +113,7 @@ fn note(cx: &Context, volume: VolumeId, services: &[Name]) {
     for name in services {
         let text =
             format!("restarting service {name}, because the data of volume {volume} has gone back");
-        cx.events.add(cx.clock.wall(), "service.restarted", name.as_str(), text);
+        cx.events.add(cx.clock.wall(), "service.restarted", About::Service(name.as_str()), text);
     }
 }
 

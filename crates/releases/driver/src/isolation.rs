@@ -4,6 +4,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::error::of_map;
+use flocker_agent::state::events::About;
 use flocker_api::{ApiError, ErrorCode, ProjectRequest};
 use flocker_base::Name;
 use flocker_documents::isolation::{Isolated, Mark, Restrictions};
@@ -176,7 +177,12 @@ pub async fn lift(
             let left =
                 isolation::in_force(&cx.map_view(), mark.clone()).map(|mark| mark.restrictions);
             let text = format!("{subject}: now {}", left.unwrap_or_default());
-            cx.events.add(cx.clock.wall(), "isolation.lifted", subject, text);
+            let about = if mark.project.is_some() {
+                About::Project(subject)
+            } else {
+                About::Cluster(subject)
+            };
+            cx.events.add(cx.clock.wall(), "isolation.lifted", About::Cluster(about), text);
         }
         catch_up(cx).await;
     }

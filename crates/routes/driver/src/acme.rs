@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, lacks};
+use flocker_agent::state::events::About;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Name, WallTime};
 use flocker_gossip::map::Edit;
@@ -260,7 +261,7 @@ fn conclude(cx: &RouteContext, schedule: &mut Schedule, host: &str, outcome: Opt
         Some(why) => ("certificate.failed", format!("no certificate for {host}: {why}")),
     };
     tracing::info!("{text}");
-    cx.events.add(cx.clock.wall(), kind, host, text);
+    cx.events.add(cx.clock.wall(), kind, About::Cluster(host), text);
     schedule.record(host, error);
 }
 

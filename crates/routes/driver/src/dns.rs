@@ -13,6 +13,7 @@ use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::placement::availability;
 use flocker_agent::context::rpc_client::condition_of;
 use flocker_agent::node::program::{ProgramCall, retry_pause};
+use flocker_agent::state::events::About;
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::Annotation;
 use flocker_gossip::model::{Availability, SecretName};
@@ -192,13 +193,23 @@ pub(crate) fn record(
     let (before, failures) = last.map(|last| (last.addresses, last.failures)).unwrap_or_default();
     let (addresses, failures) = if let Some(why) = &error {
         if failures == 0 {
-            cx.events.add(at, "dns.failed", name, format!("cannot update {name}: {why}"));
+            cx.events.add(
+                at,
+                "dns.failed",
+                About::Cluster(name),
+                format!("cannot update {name}: {why}"),
+            );
         }
         (before, failures.saturating_add(1))
     } else {
         if failures > 0 || before != wanted {
             let list = Vec::from_iter(wanted.iter().map(IpAddr::to_string)).join(", ");
-            cx.events.add(at, "dns.updated", name, format!("{name} points to {list}"));
+            cx.events.add(
+                at,
+                "dns.updated",
+                About::Cluster(name),
+                format!("{name} points to {list}"),
+            );
         }
         (wanted, 0)
     };

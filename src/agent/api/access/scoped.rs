@@ -12,6 +12,7 @@ use flocker_agent::context::barrier;
 use flocker_api::access::DEFAULT_PORT;
 use flocker_api::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use flocker_api::private::Hide as _;
+use flocker_api::usage::{UsageHistory, UsageSubject};
 use flocker_api::{
     ApiError, AttachRequest, BackupStatus, BundleReply, BundleRequest, ClusterNames, ClusterStatus,
     DeployReply, DownRequest, Duplex, ErrorCode, EventList, EventQuery, ExportRequest, Exported,
@@ -23,17 +24,19 @@ use flocker_api::{
     TokenCreated, TokenList, TokenOperations, TokenRevoke, TokensRevoked, Version, VolumeChanged,
     VolumeEdit, VolumeList, VolumeReply, VolumeRequest, call,
 };
-use flocker_base::Name;
+use flocker_base::{Name, VolumeId};
 use flocker_manifest::{Deployment, route};
 use flocker_records::lifecycle;
 use flocker_releases::deployment::projects::{self, Origin};
 use flocker_releases::service_rollback;
 use flocker_releases_core::definitions::Definitions;
+use flocker_snapshots::trash;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio_util::sync::CancellationToken;
 
 use super::{images, streams};
 use crate::agent::api::AgentOperations;
+use crate::agent::diagnosis::mesh_status;
 use crate::agent::features::Features;
 
 pub(crate) struct Scoped {
@@ -116,7 +119,7 @@ impl Scoped {
         Ok(plan.revision)
     }
 
-    async fn admit_volume(&self, request: &VolumeRequest) -> Result<(), ApiError> {
+    async fn admit_volume(&self, request: &mut VolumeRequest) -> Result<(), ApiError> {
         match request {
             VolumeRequest::Show { volume }
             | VolumeRequest::Scrub { volume }
@@ -139,15 +142,32 @@ impl Scoped {
             VolumeRequest::Branches { volume: None } => {
                 Err(self.rights.needs_admin("list the branches of all volumes"))
             }
-            VolumeRequest::Create { .. }
-            | VolumeRequest::Clone { .. }
-            | VolumeRequest::Undelete { .. } => {
+            VolumeRequest::Undelete { volume, name } => {
+                let (id, project) = self.admit_undelete(volume, name.as_ref())?;
+                // The name could also find another project's volume.
+                *volume = id.to_string();
+                self.require_control(&project).await
+            }
+            VolumeRequest::Create { .. } | VolumeRequest::Clone { .. } => {
                 Err(self.rights.needs_admin("create a volume outside a deployment"))
             }
             VolumeRequest::Restore { .. }
             | VolumeRequest::Mount { .. }
             | VolumeRequest::Unmount { .. } => self.refusal(),
         }
+    }
+
+    /// Returns the volume in the trash, and its project.
+    fn admit_undelete(
+        &self,
+        which: &str,
+        name: Option<&Name>,
+    ) -> Result<(VolumeId, Name), ApiError> {
+        let view = self.cx.map_view();
+        let visible = Visible::new(&self.rights, &view);
+        let volume = trash::find_trashed(&view, which, |id| visible.has_volume_id(id))?;
+        let project = visible.undelete(&view, volume.id, name.unwrap_or(&volume.name))?;
+        Ok((volume.id, project))
     }
 
     fn admit_route(&self, request: &RouteRequest) -> Result<(), ApiError> {
@@ -200,8 +220,13 @@ impl Operations for Scoped {
     }
 
     async fn status_report(&self) -> Result<StatusReport, ApiError> {
-        let all = self.inner.status_report().await?;
-        Ok(self.visible().report(all))
+        Ok(mesh_status(Arc::clone(&self.cx), Some(self.rights.clone())).await)
+    }
+
+    async fn usage(&self, subject: UsageSubject) -> Result<UsageHistory, ApiError> {
+        let UsageSubject::Service(service) = &subject else { return self.refusal() };
+        self.visible().service(service)?;
+        self.inner.usage(subject).await
     }
 
     async fn services(&self) -> Result<ServiceList, ApiError> {
@@ -212,7 +237,7 @@ impl Operations for Scoped {
 
     async fn volumes(&self) -> Result<VolumeList, ApiError> {
         let (mut list, visible) = (self.inner.volumes().await?, self.visible());
-        list.volumes.retain(|volume| visible.has_volume(&volume.name));
+        list.volumes.retain(|volume| visible.has_volume_id(volume.id));
         Ok(list)
     }
 
@@ -411,10 +436,10 @@ impl Operations for Scoped {
 
     async fn volume(
         &self,
-        request: VolumeRequest,
+        mut request: VolumeRequest,
         progress: Sender<Progress>,
     ) -> Result<VolumeReply, ApiError> {
-        self.admit_volume(&request).await?;
+        self.admit_volume(&mut request).await?;
         self.inner.volume(request, progress).await
     }
 

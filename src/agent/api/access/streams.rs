@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use flocker_access::audit::describe::{self, Description};
 use flocker_access::grants::Kind;
+use flocker_access::owners::Owners;
 use flocker_access::rights::Need;
-use flocker_access::visible::Owners;
 use flocker_agent::context::lookup::require_member;
 use flocker_api::{ApiError, AttachRequest, AttachTo, Duplex};
 use flocker_base::sync::locked;

@@ -98,7 +98,6 @@ fn calls() -> Vec<(&'static str, Value, Who)> {
                 "GET /v1/nodes/by/node-1",
                 "GET /v1/recovery",
                 "GET /v1/usage/nodes/node-1",
-                "GET /v1/usage/services/S",
                 "GET /v1/network",
             ],
         ),
@@ -133,6 +132,7 @@ fn calls() -> Vec<(&'static str, Value, Who)> {
     for (who, calls) in lists {
         all.extend(calls.iter().map(|call| (*call, none.clone(), who)));
     }
+    all.push(("GET /v1/usage/services/S", none.clone(), Reader));
     all.push(("DELETE /v1/services/S", none, Deployer));
     all.push(("POST /v1/projects/down", json!({"project": "P"}), Deployer));
     all

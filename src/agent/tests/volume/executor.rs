@@ -1,6 +1,7 @@
 //! Single steps, run by hand on a node whose reconcile loop does not run.
 
 use flocker_agent::context::error::StepError;
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Permit, Unconditional};
 use flocker_agent::volume::executor::run;
 use flocker_agent::volume::reconcile::Step;
@@ -124,7 +125,7 @@ async fn errors_and_events_show_names_in_place_of_ids() {
     let named =
         format!("node {}: the lease on volume data expired before the step finished", cx.name);
     assert_eq!(node.api.describe(ApiError::internal(text.clone())).message, named);
-    cx.events.add(cx.clock.wall(), "test", "data", text);
+    cx.events.add(cx.clock.wall(), "test", About::Cluster("data"), text);
     let events = cx.events.after(0, std::time::Duration::ZERO).await.events;
     assert!(events.iter().any(|event| event.text == named), "{events:?}");
 }

@@ -15,7 +15,7 @@ async fn until_reported(cluster: &TestCluster, log: Option<(&str, bool)>, is_pro
     cluster.settle().await;
     for node in &cluster.nodes {
         eventually(&format!("status has {log:?}"), async || {
-            let report = mesh_status(Arc::clone(&node.cx)).await;
+            let report = mesh_status(Arc::clone(&node.cx), None).await;
             let found = report.log_directories.first().map(|log| (log.path.as_str(), log.split));
             let warns = report.problems.iter().any(|one| one.kind == ProblemKind::LogDirectory);
             (found == log && warns == is_problem).then_some(())

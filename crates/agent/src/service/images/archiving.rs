@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cleanup::{UNUSED_GRACE, for_each_used, listed_name};
 use crate::context::Context;
+use crate::state::events::About;
 
 /// The shortest time between two rounds. The arrival of an image changes the map, which starts one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -190,7 +191,7 @@ async fn execute(cx: &Context, image: &str, step: Step) -> Option<Duration> {
                 cx.name
             );
             tracing::warn!("{text}");
-            cx.events.add_news(cx.clock.wall(), "image.unprotected", image, text);
+            cx.events.add_news(cx.clock.wall(), "image.unprotected", About::Cluster(image), text);
             let is_full = error.kind() == io::ErrorKind::StorageFull;
             Some(if is_full { FULL_DISK_RETRY_INTERVAL } else { RETRY_INTERVAL })
         }
@@ -252,7 +253,7 @@ pub(super) async fn restore(cx: &Context, image: &str) -> bool {
         Ok(true) => {
             let text = format!("Docker on {} had lost image {image}; it is loaded again", cx.name);
             tracing::info!("{text}");
-            cx.events.add(cx.clock.wall(), "image.restored", image, text);
+            cx.events.add(cx.clock.wall(), "image.restored", About::Cluster(image), text);
             true
         }
         Err(error) => {

@@ -15,6 +15,7 @@ use crate::context::nodes::has_docker;
 use crate::context::replicas::replica_nodes;
 use crate::node::image_store::{Answer, FailedPulls, Wanted};
 use crate::service::logins;
+use crate::state::events::About;
 
 const PULL_DEADLINE: Duration = Duration::from_secs(1800);
 /// The most peers that are asked for an image.
@@ -66,7 +67,7 @@ impl Asked {
                 self.lacking
             ),
         };
-        cx.events.add_news(cx.clock.wall(), "image.missing", image, text.clone());
+        cx.events.add_news(cx.clock.wall(), "image.missing", About::Cluster(image), text.clone());
         if NO_PLATFORM.iter().any(|marker| why.contains(marker)) {
             return ImageError::Foreign(text);
         }
@@ -242,7 +243,7 @@ async fn from_peers(
                 let took = (cx.now() - began).as_millis();
                 let text = format!("{} fetched {image} from {name}", cx.name);
                 tracing::info!(took_ms = took, "{text}");
-                cx.events.add(cx.clock.wall(), "image.fetched", image, text);
+                cx.events.add(cx.clock.wall(), "image.fetched", About::Cluster(image), text);
                 return Ok(Ok(()));
             }
             Ok(Answer::NotHere) => asked.lacking += 1,

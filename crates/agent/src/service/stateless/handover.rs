@@ -30,6 +30,7 @@ use crate::context::nodes::has_docker;
 use crate::context::rpc_client::query_peer;
 use crate::rpc::{AddedRequest, LayerAnswer, LayerRequest};
 use crate::service::local_data::transfer::{self, LayerError, Outgoing, PASS_TIMEOUT, Purpose};
+use crate::state::events::About;
 use crate::state::stateless::{self, LocalInstance};
 use offer::{Holdings, Offer, Running, offer};
 
@@ -332,7 +333,12 @@ impl Remainder {
         let Err(error) = outcome else { return transfer::discard(cx, service.id, layer).await };
         locked(&cx.services.kept_layers).insert(service.id, cx.now() + UNDELIVERED_GRACE);
         let text = format!("{}; they stay on {}", error.of_service(&service.name).message, cx.name);
-        cx.events.add(cx.clock.wall(), "placement.blocked", service.name.as_str(), text);
+        cx.events.add(
+            cx.clock.wall(),
+            "placement.blocked",
+            About::Service(service.name.as_str()),
+            text,
+        );
     }
 
     async fn send(&self, cx: &Context) -> Result<(), LayerError> {
@@ -370,7 +376,12 @@ pub(crate) async fn restart_with(cx: &Arc<Context>, service: ServiceId, arrived:
                     service.name,
                     directory.display()
                 );
-                cx.events.add(cx.clock.wall(), "placement.moved", service.name.as_str(), text);
+                cx.events.add(
+                    cx.clock.wall(),
+                    "placement.moved",
+                    About::Service(service.name.as_str()),
+                    text,
+                );
             }
             transfer::discard(cx, service.id, &own).await;
         }

@@ -28,6 +28,7 @@ use crate::context::capabilities::{Capability, lacks};
 use crate::context::placement::availability;
 use crate::rpc::{self, AddedRequest};
 use crate::service::gate;
+use crate::state::events::About;
 use crate::state::gate::Intent;
 use crate::state::runs::one_off::SCHEDULED;
 
@@ -131,7 +132,7 @@ async fn execute(slot: &Slot, mut history: History, step: Step) -> Result<(), Ap
         cx.events.add(
             cx.clock.wall(),
             "job.failed",
-            name,
+            About::Service(name),
             format!("job {name} failed: {}", run.result()),
         );
     }

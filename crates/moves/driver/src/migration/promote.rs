@@ -10,6 +10,7 @@ use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::{AddedRequest, Reply, Request};
 use flocker_agent::service::{gate, pairs};
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Intent;
 use flocker_agent::volume::emptying;
 use flocker_api::{ApiError, ErrorCode, PromoteRequest, Promoted};
@@ -154,7 +155,7 @@ fn tell(cx: &Context, request: &PromoteRequest, epoch: Epoch, forced: bool) {
         "{} is master of volume {} in epoch {epoch}{how}: promoted manually",
         cx.name, request.volume
     );
-    cx.events.add(cx.clock.wall(), "volume.promoted", request.volume.as_str(), text);
+    cx.events.add(cx.clock.wall(), "volume.promoted", About::Volume(request.volume.as_str()), text);
 }
 
 fn has_copy(

@@ -13,6 +13,7 @@ use flocker_agent::context::{Context, colocation};
 use flocker_agent::node::usage::UsageReader;
 use flocker_agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
 use flocker_agent::service::gate;
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Intent;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::sync::locked;
@@ -68,7 +69,12 @@ pub fn publish(cx: &MoveContext, advice: Option<String>, reminded: &mut Option<B
     *reminded = reminded.filter(|it| advice.is_some() && cx.now() < *it + REMIND_EVERY);
     if let Some(text) = advice.clone().filter(|_| reminded.is_none()) {
         *reminded = Some(cx.now());
-        cx.events.add(cx.clock.wall(), "placement.pressure", cx.name.as_str(), text);
+        cx.events.add(
+            cx.clock.wall(),
+            "placement.pressure",
+            About::Cluster(cx.name.as_str()),
+            text,
+        );
     }
     locked(&cx.balance).advice = advice;
 }

@@ -16,6 +16,7 @@ use flocker_agent::context::placement::{
 };
 use flocker_agent::service::stateless::handover;
 use flocker_agent::service::turns::{consult, is_outdated};
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Intent;
 use flocker_agent::state::turns::{Claim, Wait};
 use flocker_api::{ApiError, Destination, ErrorCode, MoveRequest};
@@ -201,7 +202,12 @@ fn is_steady(cx: &Context, node: StoreId) -> bool {
 
 fn note_failure(cx: &MoveContext, unit: &Unit, why: String) {
     let text = format!("{} cannot move from {}: {why}", unit.name, cx.name);
-    cx.events.add_news(cx.clock.wall(), "placement.blocked", unit.name.as_str(), text);
+    cx.events.add_news(
+        cx.clock.wall(),
+        "placement.blocked",
+        About::Cluster(unit.name.as_str()),
+        text,
+    );
     locked(&cx.balance).failures.entry(unit.volume).or_default().why = why;
 }
 
@@ -267,7 +273,12 @@ pub(super) async fn perform(
     }
     let (at, text) =
         (cx.clock.wall(), format!("moved from {} to {}: {reason}", cx.name, cx.name_of(to)));
-    cx.events.add(at, "placement.moved", unit.name.as_str(), format!("{} {text}", unit.name));
+    cx.events.add(
+        at,
+        "placement.moved",
+        About::Cluster(unit.name.as_str()),
+        format!("{} {text}", unit.name),
+    );
     record_move(cx, unit.volume, LastMove { at, text, home, rest_minutes }).await;
     // Otherwise it would seem to be due again.
     cx.until_map(|map| map.placement(&unit.volume).is_none_or(|it| it.holder != cx.me)).await;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flocker_agent::context::Context;
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Permit, Unconditional};
 use flocker_agent::volume::eligibility::check_can_lead;
 use flocker_agent::volume::handover::{self, TAKEOVER_DEADLINE};
@@ -47,7 +48,7 @@ pub fn begin(cx: &Arc<Context>, volume: VolumeId, from: StoreId) -> oneshot::Rec
         let text = format!("{} failed to start on {}: {why}", service.name, cx.name);
         let hint = format!("see why: flocker service logs {}", service.name);
         let _waits_no_longer = tell.send(ApiError::new(ErrorCode::CannotPlace, &text).hint(hint));
-        cx.events.add(cx.clock.wall(), "move.undone", service.name.as_str(), text);
+        cx.events.add(cx.clock.wall(), "move.undone", About::Service(service.name.as_str()), text);
         if let Err(error) = give_back(cx, volume, service, from).await {
             tracing::warn!(
                 %error,

@@ -7,6 +7,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::placement::{check_no_suspect, cluster, mode};
 use flocker_agent::rpc::BalanceRequest;
+use flocker_agent::state::events::About;
 use flocker_agent::state::replacement::Replacement;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId};
@@ -73,7 +74,12 @@ pub async fn step(cx: &MoveContext, disks: &BTreeMap<StoreId, Disk>, now: BootTi
         postpone(from, outcome.as_ref().map_or(0, |it| *it));
         if let Err(why) = outcome {
             let text = format!("the disk of {name} is about {}% full: {why}", disk.percent);
-            cx.events.add_news(cx.clock.wall(), "placement.pressure", name.as_str(), text);
+            cx.events.add_news(
+                cx.clock.wall(),
+                "placement.pressure",
+                About::Cluster(name.as_str()),
+                text,
+            );
         }
     }
 }
@@ -133,7 +139,7 @@ async fn relieve(
             cx.name_of(to),
             choice.percent
         );
-        cx.events.add(cx.clock.wall(), "placement.moved", unit.name.as_str(), text);
+        cx.events.add(cx.clock.wall(), "placement.moved", About::Cluster(unit.name.as_str()), text);
         return Ok(disks[&from].share(choice.bytes));
     }
     Err(why)

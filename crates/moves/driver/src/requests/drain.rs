@@ -13,6 +13,7 @@ use flocker_agent::context::placement::{
 };
 use flocker_agent::rpc::BalanceRequest;
 use flocker_agent::service::stateless;
+use flocker_agent::state::events::About;
 use flocker_api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, StepState};
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, Name, StoreId};
@@ -129,7 +130,7 @@ fn set_availability(
         cx.events.add(
             cx.clock.wall(),
             "node.availability",
-            name.as_str(),
+            About::Cluster(name.as_str()),
             format!("{name} is {mark}"),
         );
     }

@@ -11,6 +11,7 @@ use flocker_agent::context::progress::follow;
 use flocker_agent::context::rpc_client::{call_peer, unexpected_reply};
 use flocker_agent::rpc::{Reply, Request};
 use flocker_agent::service::local_data::transfer::LayerError;
+use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Intent;
 use flocker_api::{ApiError, MoveReport, MoveRequest, Progress};
 use flocker_base::{StoreId, VolumeId};
@@ -74,7 +75,12 @@ pub async fn move_service(
         format!("moved from {} to {}: {}", report.from, report.to, reason.unwrap_or("on request"));
     let (at, rest_minutes) = (cx.clock.wall(), if reason.is_none() { MAX_REST_MINUTES } else { 0 });
     if reason.is_some() {
-        cx.events.add(at, "placement.moved", spec.name.as_str(), format!("{} {text}", spec.name));
+        cx.events.add(
+            at,
+            "placement.moved",
+            About::Cluster(spec.name.as_str()),
+            format!("{} {text}", spec.name),
+        );
     }
     record_move(cx, volume, LastMove { at, text, home: None, rest_minutes }).await;
     Ok(report)

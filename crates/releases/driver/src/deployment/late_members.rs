@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flocker_agent::context::operation::Operation;
 use flocker_agent::context::{Context, lookup};
+use flocker_agent::state::events::About;
 use flocker_agent::state::pairs::Pair;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::Name;
@@ -60,7 +61,12 @@ async fn start_project(
     }
     // The command may be gone.
     for text in &warnings {
-        cx.events.add(cx.clock.wall(), "member.left-stopped", project.as_str(), text.clone());
+        cx.events.add(
+            cx.clock.wall(),
+            "member.left-stopped",
+            About::Project(project.as_str()),
+            text.clone(),
+        );
     }
     Ok(warnings)
 }

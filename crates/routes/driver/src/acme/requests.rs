@@ -5,6 +5,7 @@ use flocker_agent::context::lookup::require_member;
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::node::program::Credentials;
 use flocker_agent::secrets;
+use flocker_agent::state::events::About;
 use flocker_api::https::{AccountBinding, Challenge, DnsChallenge, HttpsAccount};
 use flocker_api::{ApiError, ErrorCode, HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus};
 use flocker_base::sync::locked;
@@ -67,7 +68,12 @@ pub async fn enable(cx: &RouteContext, request: HttpsAccount) -> Result<HttpsSta
     let edit = account.map_err(Into::into).and_then(|account| put(cx, name, &account));
     let edit = edit.map_err(|error| ApiError::internal(error.to_string()))?;
     secrets::write(cx, vec![edit])?;
-    cx.events.add_news(cx.clock.wall(), "certificate.account", cx.name.as_str(), text);
+    cx.events.add_news(
+        cx.clock.wall(),
+        "certificate.account",
+        About::Cluster(cx.name.as_str()),
+        text,
+    );
     Ok(status(cx))
 }
 
