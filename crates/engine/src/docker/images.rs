@@ -349,7 +349,7 @@ impl LocalImages {
             client = login.authorize(client, registry::of(image));
         }
         let found = client.inspect_registry_image(&with_tag(image), None).await;
-        found.map(drop).map_err(|error| words(&error))
+        found.map(drop).map_err(|error| registry_words(&error, login.as_ref()))
     }
 
     /// Has Docker fetch it from its registry.
@@ -376,7 +376,7 @@ impl LocalImages {
         login: Option<Login>,
     ) -> Result<(), String> {
         let mut client = connect(&self.0).await?;
-        if let Some(login) = login {
+        if let Some(login) = &login {
             client = login.authorize(client, registry::of(image));
         }
         let from_image = Some(with_tag(image));
@@ -387,13 +387,15 @@ impl LocalImages {
         };
         let mut said = Box::pin(client.create_image(Some(options), None, None));
         while let Some(said) = said.next().await {
-            said.map_err(|error| match &login {
-                Some(login) => login.redact(&words(&error)),
-                None => words(&error),
-            })?;
+            said.map_err(|error| registry_words(&error, login.as_ref()))?;
         }
         Ok(())
     }
+}
+
+/// What Docker or a registry said, without the secret of the login that it was sent.
+fn registry_words(error: &Error, login: Option<&Login>) -> String {
+    login.map_or_else(|| words(error), |login| login.redact(&words(error)))
 }
 
 /// Without a tag Docker would fetch, or give, all that there are.
