@@ -16,6 +16,7 @@ mod releases;
 mod routes;
 mod sequences;
 mod service;
+mod settings;
 mod transfers;
 mod usage;
 mod volume;

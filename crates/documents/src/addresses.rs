@@ -13,7 +13,7 @@ use super::Schema;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum AddressRequest {
-    /// Add an address or replace its settings, and wait until a node serves it.
+    /// Add an address or change its settings, and wait until a node serves it.
     Add {
         /// The address.
         address: IpAddr,
@@ -28,14 +28,15 @@ pub enum AddressRequest {
     },
 }
 
-/// Where and how a floating address is held.
+/// Where and how a floating address is held. A setting that is left out stays, and an empty one returns to its default.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct AddressSettings {
     /// The nodes that may hold it, of one region. By default, all in the region of the node that adds it.
-    pub nodes: Vec<Name>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<Vec<Name>>,
     /// By default, the interface whose subnet contains the address.
     pub interface: Option<String>,
     /// A shell command with which each new holder has the address routed to itself.

@@ -15,18 +15,19 @@ use super::Schema;
 pub enum DnsRequest {
     /// List the names.
     List,
-    /// Replace a name's address records now, and keep them current if that succeeds.
+    /// Replace a name's address records now, and keep them current if that succeeds. Settings that are left out stay as
+    /// they are.
     Add {
         /// The name, such as `shop.example.com` or `*.example.com`.
         name: String,
-        /// The shell command that sets records. Without one, RFC 2136 is used.
+        /// The shell command that sets records. Initially, or if it is empty, RFC 2136 is used.
         command: Option<String>,
         /// `NAME=VALUE` lines.
         credentials: Option<SecretValue>,
-        /// The records' time to live.
-        ttl_seconds: u32,
+        /// The records' time to live. Initially 30.
+        ttl_seconds: Option<u32>,
         /// Whether private addresses are published too.
-        private: bool,
+        private: Option<bool>,
     },
     /// Stop managing a name, and leave its records as they are.
     Remove {

@@ -68,12 +68,42 @@ pub enum Challenge {
     /// HTTP-01.
     Http,
     /// DNS-01.
-    Dns(DnsChallenge),
+    Dns(DnsChallengeRequest),
+}
+
+/// The settings of DNS challenges. Those that are left out stay as they are.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "DnsChallenge"))]
+pub struct DnsChallengeRequest {
+    /// lego's code for the DNS provider.
+    pub provider: String,
+    /// The provider's variables, as `NAME=VALUE` lines. Those of another provider are not kept.
+    pub credentials: Option<SecretValue>,
+    /// The resolvers that lego asks, as `HOST[:PORT]`. If empty, the node's.
+    pub resolvers: Option<Vec<String>>,
+    /// Names outside these domains are validated by HTTP. If empty, none is.
+    pub domains: Option<Vec<String>>,
+}
+
+impl DnsChallengeRequest {
+    /// The stored settings with this change.
+    #[must_use]
+    pub fn onto(&self, stored: Option<&DnsChallenge>) -> DnsChallenge {
+        let same = stored.filter(|old| old.provider == self.provider);
+        let credentials = self.credentials.as_ref().or(same.map(|old| &old.credentials));
+        let resolvers = self.resolvers.as_ref().or(stored.map(|old| &old.resolvers));
+        let domains = self.domains.as_ref().or(stored.map(|old| &old.domains));
+        DnsChallenge {
+            provider: self.provider.clone(),
+            credentials: credentials.cloned().unwrap_or_else(|| SecretValue::new(Vec::new())),
+            resolvers: resolvers.cloned().unwrap_or_default(),
+            domains: domains.cloned().unwrap_or_default(),
+        }
+    }
 }
 
 /// The settings of DNS challenges, which the program `lego` answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DnsChallenge {
     /// lego's code for the DNS provider.
     pub provider: String,
@@ -111,15 +141,30 @@ pub struct AccountBinding {
 pub struct HttpsSettings {
     /// The URL of the certificate authority's ACME directory.
     pub directory: String,
-    /// The contact email address given to the certificate authority.
+    /// The contact email address given to the certificate authority. In a request, null keeps it and an empty one removes it.
     pub email: Option<String>,
-    /// PEM root certificates for verifying the ACME server. Defaults to the system roots.
+    /// PEM root certificates for verifying the ACME server. Defaults to the system roots. In a request, null keeps
+    /// those of the same directory, and an empty text removes them.
     pub roots: Option<String>,
     /// Whether HTTP is redirected to HTTPS once a host has its certificate.
     pub redirect: bool,
 }
 
 impl HttpsSettings {
+    /// The stored settings with this change.
+    #[must_use]
+    pub fn onto(self, stored: Option<&Self>) -> Self {
+        let same = stored.filter(|old| old.directory == self.directory);
+        let email = self.email.or_else(|| stored?.email.clone());
+        let roots = self.roots.or_else(|| same?.roots.clone());
+        Self {
+            directory: self.directory,
+            email: email.filter(|text| !text.is_empty()),
+            roots: roots.filter(|text| !text.is_empty()),
+            redirect: self.redirect,
+        }
+    }
+
     /// Whether the authority is known to refuse this host name.
     #[must_use]
     pub fn refuses(&self, host: &str) -> bool {
@@ -154,4 +199,53 @@ pub struct HttpsHost {
     /// When the certificate expires. `None` if the host has no certificate yet.
     #[serde(rename = "expires_unix_ms")]
     pub expires: Option<WallTime>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    /// The stored document with some fields changed.
+    fn with(stored: &Value, changes: &Value) -> Value {
+        let mut all = stored.as_object().unwrap().clone();
+        all.extend(changes.as_object().unwrap().clone());
+        all.into()
+    }
+
+    #[test]
+    fn an_account_keeps_the_settings_that_are_left_out() {
+        let stored = json!({"directory": "a", "email": "a@b", "roots": "pem", "redirect": false});
+        let old: HttpsSettings = from_value(stored.clone()).unwrap();
+        for (given, changed) in [
+            (json!({}), json!({})),
+            (json!({"email": "c@d"}), json!({"email": "c@d"})),
+            (json!({"email": ""}), json!({"email": null})),
+            (json!({"roots": ""}), json!({"roots": null})),
+            (json!({"directory": "b"}), json!({"directory": "b", "roots": null})),
+        ] {
+            let request = with(&json!({"directory": "a", "redirect": false}), &given);
+            let request: HttpsSettings = from_value(request).unwrap();
+            assert_eq!(json!(request.onto(Some(&old))), with(&stored, &changed), "{given}");
+        }
+    }
+
+    #[test]
+    fn a_dns_challenge_keeps_the_settings_that_are_left_out() {
+        let stored =
+            json!({"provider": "a", "credentials": "QT1i", "resolvers": ["r"], "domains": ["d"]});
+        let old: DnsChallenge = from_value(stored.clone()).unwrap();
+        for (given, changed) in [
+            (json!({}), json!({})),
+            (json!({"domains": []}), json!({"domains": []})),
+            (json!({"resolvers": ["s"]}), json!({"resolvers": ["s"]})),
+            (json!({"credentials": ""}), json!({"credentials": ""})),
+            (json!({"provider": "b"}), json!({"provider": "b", "credentials": ""})),
+        ] {
+            let request = with(&json!({"provider": "a"}), &given);
+            let request: DnsChallengeRequest = from_value(request).unwrap();
+            assert_eq!(json!(request.onto(Some(&old))), with(&stored, &changed), "{given}");
+        }
+    }
 }

@@ -12,15 +12,16 @@ use super::Schema;
 pub enum MaintenanceRequest {
     /// List the projects that are in maintenance or have their own page.
     List,
-    /// Answer the requests for a project's HTTP and HTTPS routes with a page and the status 503.
+    /// Answer the requests for a project's HTTP and HTTPS routes with a page and the status 503. While maintenance is on, a
+    /// setting that is left out stays, and an empty one returns to its default.
     On {
         /// The project.
         project: Name,
         /// The text that replaces `{{message}}` in the page.
         message: Option<String>,
         /// The addresses and networks of the clients that still reach the services.
-        #[serde(default)]
-        allow: Vec<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        allow: Option<Vec<String>>,
         /// The value of the header `Retry-After`.
         retry_after_seconds: u32,
         /// The project's own page from now on, as HTML. An empty one removes it.
@@ -71,6 +72,9 @@ pub struct ProjectMaintenance {
     pub message: Option<String>,
     /// The addresses and networks of the clients that still reach the services.
     pub allow: Vec<String>,
+    /// The value of the header `Retry-After`. `None` while maintenance is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_seconds: Option<u32>,
     /// Whether the page is the project's own.
     pub has_own_page: bool,
 }
@@ -79,6 +83,13 @@ impl ProjectMaintenance {
     /// A project that is not in maintenance, and has no page.
     #[must_use]
     pub const fn new(project: Name) -> Self {
-        Self { project, since: None, message: None, allow: Vec::new(), has_own_page: false }
+        Self {
+            project,
+            since: None,
+            message: None,
+            allow: Vec::new(),
+            retry_after_seconds: None,
+            has_own_page: false,
+        }
     }
 }

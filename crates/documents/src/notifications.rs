@@ -17,7 +17,7 @@ pub enum NotifyRequest {
     Add {
         /// Its name.
         name: Name,
-        /// What it is sent. By default, the address's host decides.
+        /// What it is sent. By default it stays, unless a new host is known to need another kind.
         kind: Option<ReceiverKind>,
         /// Its `https://` or `http://` address.
         url: SecretValue,

@@ -26,6 +26,10 @@ pub enum RouteRequest {
         told: Option<ProxyProtocol>,
         /// Whether to replace an existing route to another service.
         replace: bool,
+        /// Whether an existing route loses the certificate and the PROXY protocol that are left out. Otherwise its
+        /// certificate stays, and so does its PROXY protocol if the service does.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reset: bool,
     },
     /// Remove a route.
     Remove {

@@ -59,20 +59,29 @@ fn validate(address: IpAddr, settings: &AddressSettings) -> Result<(), String> {
             "an interface's name has 1 to {MAX_INTERFACE_BYTES} characters, and no space, '/' or ':'"
         ));
     }
-    if settings.nodes.len() > MAX_NODES {
+    if settings.nodes.as_ref().is_some_and(|nodes| nodes.len() > MAX_NODES) {
         return Err(format!("an address names at most {MAX_NODES} nodes"));
     }
-    if let Some(file) = &settings.credentials {
+    if let Some(file) = settings.credentials.as_ref().filter(|file| !file.bytes().is_empty()) {
         settings.command.as_ref().ok_or("credentials need a command")?;
         Credentials::parse(file.bytes())?;
     }
     settings.command.as_deref().map_or(Ok(()), check_command)
 }
 
+/// Keeps the interface and the command if they are left out, and removes them if they are empty.
+fn with_stored(mut settings: AddressSettings, old: Option<&Spec>) -> AddressSettings {
+    let interface = settings.interface.take().or_else(|| old?.interface.clone());
+    settings.interface = interface.filter(|name| !name.is_empty());
+    let command = settings.command.take().or_else(|| old?.command.clone());
+    settings.command = command.filter(|text| !text.is_empty());
+    settings
+}
+
 fn spec(cx: &Context, settings: AddressSettings, old: Option<&Spec>) -> Result<Spec, ApiError> {
     let AddressSettings { nodes, interface, command, credentials, .. } = settings;
     let mut region = old.map(|old| old.region.clone());
-    for name in &nodes {
+    for name in nodes.iter().flatten() {
         let node = find(&cx.map_view(), name.as_str())?;
         let region = region.get_or_insert_with(|| node.region.clone());
         if node.name != *name || node.removed || node.witness || node.region != *region {
@@ -84,7 +93,11 @@ fn spec(cx: &Context, settings: AddressSettings, old: Option<&Spec>) -> Result<S
         let sealed = key.seal(&sealing_name(), file, cx.random32());
         sealed.map_err(|error| ApiError::internal(error.to_string()))
     };
-    let sealed = credentials.map(|file| seal(file.bytes())).transpose()?;
+    let credentials = match credentials {
+        None => old.filter(|_| command.is_some()).and_then(|old| old.credentials.clone()),
+        Some(file) if file.bytes().is_empty() => None,
+        Some(file) => Some(BASE64.encode(&seal(file.bytes())?)),
+    };
     let voters = old.map(|old| old.voters.clone()).or_else(|| voters(cx, &[]));
     let too_few = || ApiError::new(ErrorCode::Busy, "a new address needs three nodes that respond");
     let revision = locked(&cx.random).next_u64();
@@ -93,20 +106,21 @@ fn spec(cx: &Context, settings: AddressSettings, old: Option<&Spec>) -> Result<S
         revision,
         voters: voters.ok_or_else(too_few)?,
         region: region.unwrap_or_else(|| cx.node.region.clone()),
-        nodes,
+        nodes: nodes.or_else(|| Some(old?.nodes.clone())).unwrap_or_default(),
         interface,
         command,
-        credentials: sealed.map(|sealed| BASE64.encode(&sealed)),
+        credentials,
     })
 }
 
 async fn add(cx: &Context, address: IpAddr, settings: AddressSettings) -> Result<(), ApiError> {
+    let old = ADDRESS.readable(&cx.map_view(), &address);
+    let settings = with_stored(settings, old.as_ref());
     validate(address, &settings).map_err(usage)?;
     require(cx, Capability::FloatingAddresses)?;
     if cx.members.borrow().nodes.values().any(|node| node.facts.control.ip() == address) {
         return Err(usage(format!("{address} is a node's own address")));
     }
-    let old = ADDRESS.readable(&cx.map_view(), &address);
     if old.is_none() && ADDRESS.keys(&cx.map_view()).count() >= MAX_ADDRESSES {
         return Err(usage(format!("a cluster has at most {MAX_ADDRESSES} floating addresses")));
     }
@@ -169,6 +183,28 @@ async fn remove(cx: &Context, address: IpAddr) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_keeps_the_settings_that_are_left_out() {
+        let old = Spec {
+            lease: new_lease([0; 10]),
+            revision: 1,
+            voters: [0, 1, 2].map(|byte| flocker_base::StoreId::from_bytes([byte; 16])).into(),
+            region: flocker_base::Name::new("eu").unwrap(),
+            nodes: Vec::new(),
+            interface: Some("old".to_owned()),
+            command: Some("old".to_owned()),
+            credentials: None,
+        };
+        for (given, expected) in [(None, Some("old")), (Some("new"), Some("new")), (Some(""), None)]
+        {
+            let mut settings = AddressSettings::default();
+            settings.interface = given.map(str::to_owned);
+            settings.command = given.map(str::to_owned);
+            let settings = with_stored(settings, Some(&old));
+            assert_eq!([settings.interface.as_deref(), settings.command.as_deref()], [expected; 2]);
+        }
+    }
 
     #[test]
     fn special_addresses_and_bad_interface_names_are_refused() {

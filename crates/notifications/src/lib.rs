@@ -128,9 +128,13 @@ fn add(
     let address = Address::parse(url)
         .map_err(|why| usage(format!("the address is not valid: {why}"), "nothing was changed"))?;
     require(cx, Capability::Notifications)?;
-    let (view, kind) = (cx.map_view(), kind.unwrap_or_else(|| address.usual_kind()));
+    let view = cx.map_view();
     let all = receivers(&view);
     let old = all.iter().find(|receiver| receiver.name == name);
+    let usual = address.usual_kind();
+    // A new host that is known to need its own kind would refuse the earlier one.
+    let kept = old.filter(|old| old.host == address.host || usual == ReceiverKind::Webhook);
+    let kind = kind.or(kept.map(|old| old.kind)).unwrap_or(usual);
     if old.is_none() && all.len() >= MAX_RECEIVERS {
         return Err(usage(
             format!("a cluster has at most {MAX_RECEIVERS} receivers"),

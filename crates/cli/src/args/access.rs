@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use flocker_api::access::DEFAULT_PORT;
 use flocker_base::Name;
 
 use crate::help::access as help;
@@ -13,9 +12,9 @@ pub(crate) enum Api {
     /// Open the HTTPS listener on all nodes.
     #[command(long_about = help::ENABLE, after_long_help = help::enable())]
     Enable {
-        /// The TCP port.
-        #[arg(long, value_name = "PORT", default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
-        port: u16,
+        /// The TCP port [default: the present one, or 4525].
+        #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+        port: Option<u16>,
     },
     /// Close it on all nodes. The tokens stay.
     #[command(after_long_help = help::disable())]

@@ -13,18 +13,21 @@ pub(crate) enum Dns {
     Add {
         /// The name, such as shop.example.com or '*.example.com'.
         name: String,
-        /// A shell command that sets the records [default: RFC 2136, through nsupdate].
+        /// A shell command that sets the records; initially, or with '', RFC 2136 through nsupdate.
         #[arg(long, value_name = "COMMAND")]
         command: Option<String>,
         /// A file of NAME=VALUE lines: the name server and its key, or the command's variables.
-        #[arg(long, value_name = "FILE", required_unless_present = "command")]
+        #[arg(long, value_name = "FILE")]
         credentials: Option<PathBuf>,
-        /// How long resolvers may cache the records.
-        #[arg(long, value_name = "SECONDS", default_value_t = 30)]
-        ttl: u32,
+        /// How long resolvers may cache the records; initially 30.
+        #[arg(long, value_name = "SECONDS")]
+        ttl: Option<u32>,
         /// Publish private addresses too.
         #[arg(long)]
         private: bool,
+        /// Publish only public addresses again.
+        #[arg(long, conflicts_with = "private")]
+        no_private: bool,
     },
     /// List the names and their addresses.
     #[command(visible_alias = "list", after_long_help = help::ls())]

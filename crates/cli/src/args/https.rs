@@ -35,10 +35,10 @@ pub(crate) struct Enable {
     /// Agree to the terms of service of the certificate authority without being asked.
     #[arg(long)]
     pub(crate) agree_tos: bool,
-    /// Contact email address for the certificate authority.
+    /// Contact email address for the certificate authority; '' removes it.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) email: Option<String>,
-    /// The authority's ACME directory [default: that of Let's Encrypt].
+    /// The authority's ACME directory; initially, or with '', that of Let's Encrypt.
     #[arg(long, value_name = "URL")]
     pub(crate) directory: Option<String>,
     /// Verify the directory's own certificate against the roots in this PEM file, not the system's.
@@ -47,16 +47,19 @@ pub(crate) struct Enable {
     /// Keep serving HTTP instead of redirecting to HTTPS.
     #[arg(long)]
     pub(crate) no_redirect: bool,
+    /// Redirect HTTP to HTTPS again.
+    #[arg(long, conflicts_with = "no_redirect")]
+    pub(crate) redirect: bool,
     /// Validate names through DNS, with this provider of lego's; 'off' returns to HTTP.
     #[arg(long, value_name = "PROVIDER")]
     pub(crate) dns: Option<String>,
     /// A file of NAME=VALUE lines with the provider's variables.
     #[arg(long, value_name = "FILE", requires = "dns")]
     pub(crate) credentials: Option<PathBuf>,
-    /// Use DNS only for the names in this domain. May be repeated.
+    /// Use DNS only for the names in this domain. May be repeated; '' stands for all names.
     #[arg(long, value_name = "DOMAIN", requires = "dns")]
     pub(crate) dns_domain: Vec<String>,
-    /// A resolver that sees the public zone. May be repeated [default: the node's].
+    /// A resolver that sees the public zone. May be repeated; initially, or with '', the node's.
     #[arg(long, value_name = "HOST[:PORT]", requires = "dns")]
     pub(crate) dns_resolver: Vec<String>,
     /// The key id of an external account binding.

@@ -12,15 +12,15 @@ pub(crate) enum Maintenance {
     /// Answer the requests for the project's routes with a page.
     #[command(long_about = help::ON, after_long_help = help::on())]
     On {
-        /// The text on the page.
+        /// The text on the page; '' returns to the default.
         #[arg(long, value_name = "TEXT")]
         message: Option<String>,
-        /// An address or network whose clients still reach the services. May be repeated.
+        /// An address or network whose clients still reach the services. May be repeated; '' allows none.
         #[arg(long, value_name = "CIDR", value_delimiter = ',')]
         allow: Vec<String>,
-        /// When clients are told to try again.
-        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
-        retry_after: Duration,
+        /// When clients are told to try again; initially 5m.
+        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        retry_after: Option<Duration>,
         #[command(flatten)]
         page: Page,
     },

@@ -15,7 +15,7 @@ pub(crate) enum Notify {
         name: Name,
         /// Its address. With '-' or without one, it is read from the standard input.
         url: Option<String>,
-        /// What it is sent: webhook, slack, ntfy or heartbeat [default: by the address].
+        /// What it is sent: webhook, slack, ntfy or heartbeat [default: as before, or by the address].
         #[arg(long = "type", value_name = "TYPE", value_parser = kind)]
         kind: Option<ReceiverKind>,
     },

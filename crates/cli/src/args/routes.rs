@@ -37,6 +37,9 @@ pub(crate) struct Add {
     /// Reassign the route if it belongs to another service.
     #[arg(long)]
     pub(crate) replace: bool,
+    /// Remove the route's certificate and PROXY protocol, unless they are given.
+    #[arg(long)]
+    pub(crate) reset: bool,
 }
 
 #[derive(Debug, Args)]

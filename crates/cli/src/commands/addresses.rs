@@ -10,9 +10,11 @@ use crate::render;
 
 pub(crate) async fn run(context: &Context, command: Address) -> Result<(), Ended> {
     let change = match command {
-        Address::Add { address, nodes, interface, command, credentials } => {
+        Address::Add { address, nodes, all_nodes, interface, command, credentials } => {
             let mut settings = AddressSettings::default();
-            (settings.nodes, settings.interface, settings.command) = (nodes, interface, command);
+            settings.nodes = (all_nodes || !nodes.is_empty()).then_some(nodes);
+            settings.interface = interface;
+            settings.command = command;
             settings.credentials = credentials.as_deref().map(read_secret).transpose()?;
             Some(AddressRequest::Add { address, settings })
         }

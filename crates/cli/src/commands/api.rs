@@ -1,6 +1,6 @@
 //! `flocker api`.
 
-use flocker_api::access::{AccessRequest, AccessStatus};
+use flocker_api::access::{AccessRequest, AccessStatus, DEFAULT_PORT};
 use flocker_api::{ApiError, ErrorCode};
 
 use super::{CHANGING, Context, MAY_GO_ON, unless_interrupted};
@@ -9,7 +9,11 @@ use crate::output::{self, Ended};
 
 pub(crate) async fn run(context: &Context, command: &Api) -> Result<(), Ended> {
     let request = match command {
-        Api::Enable { port } => AccessRequest::Enable { port: *port },
+        Api::Enable { port: Some(port) } => AccessRequest::Enable { port: *port },
+        Api::Enable { port: None } => {
+            let present = ask(context, &AccessRequest::Show).await?.ok_or_else(too_old)?;
+            AccessRequest::Enable { port: present.port.unwrap_or(DEFAULT_PORT) }
+        }
         Api::Disable => AccessRequest::Disable,
         Api::Status => AccessRequest::Show,
     };

@@ -19,7 +19,8 @@ const MAX_READ: u64 = 64 * 1024;
 
 pub(crate) async fn run(context: &Context, command: Dns) -> Result<(), Ended> {
     let request = match command {
-        Dns::Add { name, command, credentials, ttl, private } => {
+        Dns::Add { name, command, credentials, ttl, private, no_private } => {
+            let private = (private || no_private).then_some(private);
             let credentials = credentials.as_deref().map(read_secret).transpose()?;
             DnsRequest::Add { name, command, credentials, ttl_seconds: ttl, private }
         }
@@ -60,4 +61,10 @@ pub(crate) fn read_secret(path: &Path) -> Result<SecretValue, ApiError> {
     let read = File::open(path).and_then(|file| file.take(MAX_READ).read_to_end(&mut bytes));
     read.map_err(|cause| error::of_io(format!("cannot read {}: {cause}", path.display()), &cause))?;
     Ok(SecretValue::new(bytes))
+}
+
+/// The values of a repeatable option: `None` if it was left out, and no value for `''`.
+pub(super) fn given_list(values: &[String]) -> Option<Vec<String>> {
+    let given = values.iter().filter(|value| !value.is_empty()).cloned();
+    (!values.is_empty()).then(|| given.collect())
 }

@@ -4,15 +4,14 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use flocker_api::dns::DnsRequest;
-use flocker_api::https::{AccountBinding, Challenge, DnsChallenge, HttpsAccount, is_public};
+use flocker_api::https::{AccountBinding, Challenge, DnsChallengeRequest, HttpsAccount, is_public};
 use flocker_api::{
     ApiError, ErrorCode, HttpsRequest, HttpsSettings, HttpsStatus, RouteRequest, RouteStatus,
 };
 use flocker_base::Name;
 use flocker_gossip::model::RouteKey;
-use flocker_manifest::SecretValue;
 
-use super::dns::read_secret;
+use super::dns::{given_list, read_secret};
 use super::routes::{Ports, note_hidden_client, ports_of};
 use super::scope::Use;
 use super::{
@@ -33,7 +32,7 @@ pub(crate) async fn run(context: &Context, command: Https) -> Result<(), Ended> 
     let request = match command {
         Https::Status => HttpsRequest::Status,
         Https::Enable(args) => {
-            enable(context, *args).await?;
+            enable(context, &args).await?;
             HttpsRequest::Status
         }
         Https::Disable { yes } => {
@@ -56,30 +55,18 @@ fn usage(text: String, hint: &str) -> ApiError {
 }
 
 /// Checks everything first, and adds the routes only once the authority has accepted the account.
-async fn enable(context: &Context, args: Enable) -> Result<(), Ended> {
-    let (routes, client) = (new_routes(context, &args).await?, context.client(CHANGING));
-    let challenge = challenge(context, &args).await?;
+async fn enable(context: &Context, args: &Enable) -> Result<(), Ended> {
+    let (routes, client) = (new_routes(context, args).await?, context.client(CHANGING));
+    let challenge = challenge(context, args).await?;
     let key = args.eab_key_file.as_deref().map(read_secret).transpose()?;
-    let binding = args.eab_key_id.zip(key).map(|(key_id, key)| AccountBinding { key_id, key });
+    let binding =
+        args.eab_key_id.clone().zip(key).map(|(key_id, key)| AccountBinding { key_id, key });
     let is_plain = challenge.is_none() && binding.is_none();
     let roots = args.roots.as_deref().map(read).transpose()?;
     let present =
         unless_interrupted(client.https(&HttpsRequest::Status), NOTHING_CHANGED).await?.settings;
     let agreed = present.as_ref().map(|settings| settings.directory.clone());
-    // Adding a name, a DNS provider or a binding keeps the other settings.
-    let mut settings =
-        present.filter(|_| !args.names.is_empty() || !is_plain).unwrap_or_else(|| HttpsSettings {
-            directory: LETS_ENCRYPT.to_owned(),
-            email: None,
-            roots: None,
-            redirect: true,
-        });
-    if let Some(directory) = args.directory.filter(|new| *new != settings.directory) {
-        (settings.directory, settings.roots) = (directory, None);
-    }
-    settings.roots = roots.or(settings.roots);
-    settings.email = args.email.or(settings.email);
-    settings.redirect &= !args.no_redirect;
+    let settings = settings(args, roots, present);
     if let Some(name) =
         args.names.iter().flat_map(|name| host(name)).find(|name| settings.refuses(name))
     {
@@ -109,6 +96,7 @@ async fn enable(context: &Context, args: Enable) -> Result<(), Ended> {
             certificate: None,
             told: None,
             replace: false,
+            reset: false,
         };
         unless_interrupted(client.route(&request), MAY_GO_ON).await?;
         if !context.json() && !context.quiet() {
@@ -117,6 +105,27 @@ async fn enable(context: &Context, args: Enable) -> Result<(), Ended> {
         }
     }
     Ok(())
+}
+
+/// The present settings with the options that were given.
+fn settings(args: &Enable, roots: Option<String>, present: Option<HttpsSettings>) -> HttpsSettings {
+    let old = present.unwrap_or_else(|| HttpsSettings {
+        directory: LETS_ENCRYPT.to_owned(),
+        email: None,
+        roots: None,
+        redirect: true,
+    });
+    let directory = match args.directory.as_deref() {
+        None => old.directory.clone(),
+        Some("") => LETS_ENCRYPT.to_owned(),
+        Some(given) => given.to_owned(),
+    };
+    HttpsSettings {
+        email: args.email.clone().or(old.email),
+        roots: roots.or(old.roots.filter(|_| directory == old.directory)),
+        redirect: args.redirect || (old.redirect && !args.no_redirect),
+        directory,
+    }
 }
 
 /// An older agent has none.
@@ -129,17 +138,17 @@ async fn challenge(context: &Context, args: &Enable) -> Result<Option<Challenge>
     let credentials = args.credentials.as_deref().map(read_secret).transpose()?;
     let challenge = args.dns.as_deref().map(|provider| match provider {
         "off" => Challenge::Http,
-        _ => Challenge::Dns(DnsChallenge {
+        _ => Challenge::Dns(DnsChallengeRequest {
             provider: provider.to_owned(),
-            credentials: credentials.unwrap_or_else(|| SecretValue::new(Vec::new())),
-            resolvers: args.dns_resolver.clone(),
-            domains: args.dns_domain.clone(),
+            credentials,
+            resolvers: given_list(&args.dns_resolver),
+            domains: given_list(&args.dns_domain),
         }),
     });
     for name in &args.names {
         let can_validate = match &challenge {
             _ if !name.starts_with("*.") => true,
-            Some(Challenge::Dns(dns)) => dns.covers(&host(name)?),
+            Some(Challenge::Dns(dns)) => dns.onto(None).covers(&host(name)?),
             Some(Challenge::Http) => false,
             None => dns_provider(context).await.is_some(),
         };
@@ -327,6 +336,39 @@ mod tests {
             let all: Vec<_> =
                 routes.split(' ').filter_map(|one| one.split_once('=')).map(route).collect();
             assert_eq!(web_service(&all).ok().as_ref().map(Name::as_str), expected, "{routes}");
+        }
+    }
+
+    #[test]
+    fn options_that_are_left_out_stay() {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            args: Enable,
+        }
+
+        let old = || HttpsSettings {
+            directory: "https://ca.test/dir".to_owned(),
+            email: Some("a@example.com".to_owned()),
+            roots: Some("pem".to_owned()),
+            redirect: false,
+        };
+        for (option, expected) in [
+            ("--agree-tos", old()),
+            (
+                "--email=b@example.com",
+                HttpsSettings { email: Some("b@example.com".into()), ..old() },
+            ),
+            ("--email=", HttpsSettings { email: None, ..old() }),
+            ("--redirect", HttpsSettings { redirect: true, ..old() }),
+            (
+                "--directory=",
+                HttpsSettings { directory: LETS_ENCRYPT.into(), roots: None, ..old() },
+            ),
+        ] {
+            let line = <Line as clap::Parser>::parse_from(["enable", option]);
+            let request = settings(&line.args, None, Some(old()));
+            assert_eq!(request.onto(Some(&old())), expected, "{option}");
         }
     }
 

@@ -2,23 +2,28 @@
 
 use flocker_api::maintenance::{MaintenanceRequest, ProjectMaintenance};
 use flocker_api::{ApiError, ErrorCode};
-use flocker_base::settings_file;
+use flocker_base::{Name, settings_file};
 
-use super::dns::read_secret;
-use super::{CHANGING, Context, MAY_GO_ON, unless_interrupted};
+use super::dns::{given_list, read_secret};
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::args::maintenance::{Maintenance, Page};
 use crate::output::{self, Ended};
 use crate::render::values::{self, clean};
 
+const DEFAULT_RETRY_AFTER_SECONDS: u32 = 300;
+
 pub(crate) async fn run(context: &Context, command: Maintenance) -> Result<(), Ended> {
     let request = match command {
-        Maintenance::On { message, allow, retry_after, page } => MaintenanceRequest::On {
-            page: read(&page)?,
-            project: context.project().await?.0,
-            message,
-            allow,
-            retry_after_seconds: retry_after.as_secs().try_into().unwrap_or(u32::MAX),
-        },
+        Maintenance::On { message, allow, retry_after, page } => {
+            let page = read(&page)?;
+            let project = context.project().await?.0;
+            let retry_after_seconds = match retry_after {
+                Some(time) => time.as_secs().try_into().unwrap_or(u32::MAX),
+                None => present_retry_after(context, &project).await?,
+            };
+            let allow = given_list(&allow);
+            MaintenanceRequest::On { project, message, allow, retry_after_seconds, page }
+        }
         Maintenance::Off { page } => {
             MaintenanceRequest::Off { page: read(&page)?, project: context.project().await?.0 }
         }
@@ -47,6 +52,14 @@ pub(crate) async fn run(context: &Context, command: Maintenance) -> Result<(), E
         }
     };
     output::result(&text)
+}
+
+async fn present_retry_after(context: &Context, project: &Name) -> Result<u32, Ended> {
+    let client = context.client(READING);
+    let all =
+        unless_interrupted(client.maintenance(&MaintenanceRequest::List), NOTHING_CHANGED).await?;
+    let own = all.projects.iter().find(|own| own.project == *project);
+    Ok(own.and_then(|own| own.retry_after_seconds).unwrap_or(DEFAULT_RETRY_AFTER_SECONDS))
 }
 
 /// The page as the request has it.

@@ -22,13 +22,13 @@ use crate::render::values;
 pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended> {
     let request = match command {
         Route::Ls => return list(context).await,
-        Route::Add(Add { route, service, certificate, proxy_protocol: told, replace }) => {
+        Route::Add(Add { route, service, certificate, proxy_protocol: told, replace, reset }) => {
             let certificate = match certificate {
                 Some(secret) => Some(context.name_of(&secret, Use::Read).await?),
                 None => None,
             };
             let service = context.name_of(&service, Use::Change).await?;
-            RouteRequest::Add { route, service, certificate, told, replace }
+            RouteRequest::Add { route, service, certificate, told, replace, reset }
         }
         Route::Rm(rm) => {
             check_owner(context, &rm.route).await?;
@@ -56,7 +56,10 @@ pub(crate) async fn route(context: &Context, command: Route) -> Result<(), Ended
         return Ok(());
     }
     let RouteChanged { route, service, change } = done;
-    if let RouteRequest::Add { service, told: None, .. } = &request {
+    // A route that existed may have kept its PROXY protocol.
+    if let RouteRequest::Add { service, told: None, reset, .. } = &request
+        && (*reset || change != ChangeKind::Unchanged)
+    {
         note_hidden_client(context, &route, service).await;
     }
     let route = values::clean(&route);

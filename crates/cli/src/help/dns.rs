@@ -6,7 +6,7 @@ use super::page;
 
 pub(crate) const ADD: &str = "\
 Replaces the name's A and AAAA records with the addresses of the nodes that can serve, and keeps \
-them current while a majority of the nodes is up. Run it again to change the settings.
+them current while a majority of the nodes is up. Run it again to change a setting; the others stay.
 
 For RFC 2136, the credentials set RFC2136_NAMESERVER, RFC2136_TSIG_ALGORITHM, RFC2136_TSIG_KEY and \
 RFC2136_TSIG_SECRET. A command may run on any node. It gets the credentials, FLOCKER_DNS_NAME, \

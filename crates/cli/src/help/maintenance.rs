@@ -7,7 +7,7 @@ use super::page;
 pub(crate) const ON: &str = "\
 Every node answers the requests for the project's HTTP and HTTPS routes with a page, the status 503 \
 and Retry-After. The services keep running, and can be deployed or stopped meanwhile. Run it again \
-to change the settings.
+to change a setting; the others stay until maintenance ends.
 
 In your own page, the message replaces {{message}}. The page has at most 30 KiB.";
 

@@ -20,10 +20,15 @@ use crate::route_rules;
 pub fn handle(cx: &Context, request: RouteRequest) -> Result<RouteChanged, ApiError> {
     require_member(cx)?;
     match request {
-        RouteRequest::Add { route, service, certificate, told, replace } => {
+        RouteRequest::Add { route, service, certificate, told, replace, reset } => {
             let key = parse(&route)?;
             let route = rules::url(&key);
             let target = find_service(cx, &service)?;
+            let view = cx.map_view();
+            let kept = existing(&view, &key).filter(|_| !reset);
+            let certificate = certificate.or_else(|| kept?.certificate.clone());
+            // Another service may not understand the PROXY protocol.
+            let told = told.or_else(|| kept.filter(|old| old.service == target.id)?.told);
             let key = key_for(cx, key, &target, certificate.is_some())?;
             let spec = RouteSpec { key, service: target.id, certificate, told };
             let change = add(cx, &spec, replace)?;

@@ -154,6 +154,7 @@ async fn host_names_and_backup_settings_survive_down() {
         certificate: None,
         told: None,
         replace: false,
+        reset: false,
     };
     node.api.route(add).await.unwrap();
     let policy = Policy { off: true, ..Policy::default() };

@@ -50,6 +50,7 @@ async fn only_a_deployment_lifts_a_restriction_and_no_rule_is_an_update() {
         certificate: None,
         told: None,
         replace: true,
+        reset: false,
     };
     for request in [RouteRequest::Remove { route: "http://a.x/admin".into() }, add("tcp://:7000")] {
         node.api.route(request).await.unwrap_err();

@@ -47,17 +47,20 @@ pub async fn enable(cx: &RouteContext, request: HttpsAccount) -> Result<HttpsSta
             "install a current lego on every node; 'lego dnshelp' lists its providers and their variables",
         )
     };
+    let settings = request.settings.onto(present.as_ref().map(|account| &account.settings));
+    let stored = present.as_ref().and_then(|account| account.dns.as_ref());
     let dns = match request.challenge {
-        None => present.and_then(|account| account.dns.clone()),
+        None => stored.cloned(),
         Some(Challenge::Http) => None,
-        Some(Challenge::Dns(mut dns)) => {
+        Some(Challenge::Dns(change)) => {
+            let mut dns = change.onto(stored);
             check_challenge(&mut dns).map_err(usage)?;
             require(cx, Capability::Dns)?;
             lego::check_installed(&cx.programs, &dns).await.map_err(|why| unusable(&dns, why))?;
             Some(dns)
         }
     };
-    let account = Account { dns, ..account(cx, request.settings, request.binding).await? };
+    let account = Account { dns, ..account(cx, settings, request.binding).await? };
     if let Some(dns) = account.dns.as_ref().filter(|_| is_new_provider) {
         let checked = Box::pin(lego::check_usable(&cx.programs, &account, dns)).await;
         checked.map_err(|why| unusable(dns, why))?;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 const DNS_PORT: u16 = 53;
+const DEFAULT_TTL_SECONDS: u32 = 30;
 
 /// How one name is updated. The map has it encrypted.
 #[derive(Serialize, Deserialize)]
@@ -18,6 +19,38 @@ pub(crate) struct Provider {
     pub(crate) credentials: Credentials,
     pub(crate) ttl_seconds: u32,
     pub(crate) allows_private: bool,
+}
+
+impl Default for Provider {
+    fn default() -> Self {
+        Self {
+            command: None,
+            credentials: Credentials::default(),
+            ttl_seconds: DEFAULT_TTL_SECONDS,
+            allows_private: false,
+        }
+    }
+}
+
+/// The settings that a request gives. The others stay as they are.
+#[derive(Default)]
+pub(crate) struct Change {
+    /// An empty one returns to RFC 2136.
+    pub(crate) command: Option<String>,
+    pub(crate) credentials: Option<Credentials>,
+    pub(crate) ttl_seconds: Option<u32>,
+    pub(crate) allows_private: Option<bool>,
+}
+
+impl Change {
+    pub(crate) fn onto(self, stored: Provider) -> Provider {
+        Provider {
+            command: self.command.or(stored.command).filter(|command| !command.is_empty()),
+            credentials: self.credentials.unwrap_or(stored.credentials),
+            ttl_seconds: self.ttl_seconds.unwrap_or(stored.ttl_seconds),
+            allows_private: self.allows_private.unwrap_or(stored.allows_private),
+        }
+    }
 }
 
 impl Provider {
@@ -127,5 +160,35 @@ mod tests {
         let call = provider.calls("a.example", &[[192, 0, 2, 1].into()]).unwrap().remove(0);
         assert!(call.arguments.ends_with(&["-k".to_owned(), "/etc/update.key".to_owned()]));
         assert!(call.input.starts_with("server ns.example 53\nprereq"), "{}", call.input);
+    }
+
+    #[test]
+    fn a_name_keeps_the_settings_that_are_left_out() {
+        let old = || Provider {
+            command: Some("set-records".to_owned()),
+            credentials: Credentials::parse(b"TOKEN=a").unwrap(),
+            ttl_seconds: 60,
+            allows_private: true,
+        };
+        let none = Change::default;
+        let empty = Credentials::default;
+        for (change, expected) in [
+            (none(), old()),
+            (Change { ttl_seconds: Some(5), ..none() }, Provider { ttl_seconds: 5, ..old() }),
+            (
+                Change { command: Some(String::new()), ..none() },
+                Provider { command: None, ..old() },
+            ),
+            (
+                Change { credentials: Some(empty()), ..none() },
+                Provider { credentials: empty(), ..old() },
+            ),
+            (
+                Change { allows_private: Some(false), ..none() },
+                Provider { allows_private: false, ..old() },
+            ),
+        ] {
+            assert_eq!(serde_json::json!(change.onto(old())), serde_json::json!(expected));
+        }
     }
 }

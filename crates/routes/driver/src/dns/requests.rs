@@ -1,18 +1,18 @@
 //! Adds and removes the names whose records follow health. A name is stored only after its first update.
 
+use flocker_agent::context::barrier;
 use flocker_agent::context::lookup::require_member;
 use flocker_agent::node::program::{Credentials, check_command};
 use flocker_api::dns::{DnsName, DnsRequest, DnsStatus};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::sync::locked;
 use flocker_gossip::map::Annotation;
-use flocker_manifest::SecretValue;
 use flocker_routes_core::dns::{ADDRESS_LABEL, Damper, host_name, writer};
 
 use crate::annotations::{DNS_NAME, DNS_OUTCOME};
 use crate::context::RouteContext;
-use crate::dns::provider::Provider;
-use crate::dns::{NO_ADDRESS, nodes, obstacle, record, seal, write};
+use crate::dns::provider::{Change, Provider};
+use crate::dns::{NO_ADDRESS, nodes, obstacle, provider, record, seal, write};
 
 const MAX_NAMES: usize = 32;
 const MAX_TTL_SECONDS: u32 = 86_400;
@@ -22,10 +22,13 @@ pub async fn handle(cx: &RouteContext, request: DnsRequest) -> Result<DnsStatus,
     let edits = match request {
         DnsRequest::List => Vec::new(),
         DnsRequest::Add { name, command, credentials, ttl_seconds, private } => {
-            let file = credentials.as_ref().map(SecretValue::bytes).unwrap_or_default();
-            let credentials = Credentials::parse(file).map_err(usage)?;
-            let provider = Provider { command, credentials, ttl_seconds, allows_private: private };
-            add(cx, checked(&name)?, &provider).await?
+            let name = checked(&name)?;
+            let credentials = credentials.map(|file| Credentials::parse(file.bytes()));
+            let credentials = credentials.transpose().map_err(usage)?;
+            barrier::catch_up(cx).await;
+            let stored = provider(cx, &name).unwrap_or_default();
+            let change = Change { command, credentials, ttl_seconds, allows_private: private };
+            add(cx, name, &change.onto(stored)).await?
         }
         DnsRequest::Remove { name } => {
             let name = checked(&name)?;

@@ -37,6 +37,9 @@ pub async fn handle(
         MaintenanceRequest::On { project, message, allow, retry_after_seconds, page } => {
             let earlier = MAINTENANCE.readable(&view, &project);
             let since = earlier.as_ref().map_or_else(|| cx.clock.wall(), |window| window.since);
+            let message = message.or_else(|| earlier.as_ref()?.message.clone());
+            let message = message.filter(|text| !text.is_empty());
+            let allow = allow.or_else(|| Some(earlier.as_ref()?.allow.clone())).unwrap_or_default();
             let hosts = hosts(&view, &project, earlier);
             let window = Window { since, message, allow, retry_after_seconds, hosts };
             check(&view, &project, &window)?;
@@ -142,6 +145,7 @@ fn list(view: &MapView) -> Vec<ProjectMaintenance> {
             own.since = Some(window.since);
             own.message = window.message;
             own.allow = window.allow;
+            own.retry_after_seconds = Some(window.retry_after_seconds);
         }
         all.insert(project, own);
     }

@@ -53,6 +53,7 @@ fn addition() -> RouteRequest {
         certificate: None,
         told: None,
         replace: false,
+        reset: false,
     }
 }
 
