@@ -19,6 +19,15 @@ fail() {
 # await DESCRIPTION COMMAND...
 await() { soon 180 "${@:2}" || fail "timed out waiting for $1"; }
 
+# add_nodes BINARY NUMBER...: makes a cluster of these hosts. The login on the second needs sudo.
+add_nodes() {
+  local host users=('' root ops root)
+  for host in "${@:2}"; do
+    "$1" node add "${users[host]}@10.77.0.$host" --quiet --name "host-$host" -- \
+      --state-dir "$FLOCKER_HOSTS/host-$host/state" --pool-size 1G
+  done
+}
+
 ssh-keygen -q -t ed25519 -N '' -f id
 ssh-keygen -q -t ed25519 -N '' -f host
 echo "10.77.0.* $(cat host.pub)" >known_hosts

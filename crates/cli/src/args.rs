@@ -256,6 +256,9 @@ pub(crate) enum Command {
     /// Connect the standard input and output to the agent. Remote commands run this.
     #[command(hide = true)]
     DialStdio(remote::DialStdio),
+    /// Say what this release does differently with a copy of a map. Upgrades run this.
+    #[command(hide = true)]
+    UpgradeEffects { map: PathBuf },
     /// Run a demo on this machine: three agents, a move and a failover under load.
     #[command(long_about = help::DEMO, after_long_help = help::demo())]
     Demo(Demo),

@@ -145,6 +145,9 @@ fn run(
         Command::Completion { shell } => commands::manuals::completion(shell).map(done),
         Command::Man { directory } => commands::manuals::man(&directory).map(done),
         Command::DialStdio(args) => Ok(commands::dial_stdio::run(context, &args).map(done)?),
+        Command::UpgradeEffects { map } => {
+            commands::upgrade::effects::answer(&map, agent.ok_or_else(no_agent)?).map(done)
+        }
         Command::DockerCompose => {
             Err(ApiError::new(ErrorCode::Usage, "'compose' needs a command").into())
         }

@@ -26,7 +26,7 @@ const CACHE_BYTES: usize = 8 * 1024 * 1024;
 mod map_file;
 mod reserved_file;
 
-pub use map_file::{MAP_FILE, Repaired};
+pub use map_file::{MAP_FILE, Repaired, read_map_copy};
 
 /// Why the store could not be opened, read or written.
 #[derive(Debug, thiserror::Error)]

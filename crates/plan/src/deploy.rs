@@ -16,6 +16,8 @@ pub mod project;
 mod sets;
 mod siblings;
 
+pub use sets::key_of_member;
+
 use crate::model::{self, Decode as _};
 use placing::{Placer, Users};
 use sets::{Expanded, expand};

@@ -41,6 +41,7 @@ pub mod reply;
 pub mod restore_points;
 pub mod run;
 pub mod style;
+pub mod upgrade;
 
 cfg_if::cfg_if! {
     if #[cfg(target_os = "linux")] {

@@ -96,6 +96,10 @@ pub(crate) struct Upgrade {
     /// Only check the cluster, and list the nodes to upgrade and the changes that need action.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Compare the cluster with the Compose file in this directory, to name the routes that its next
+    /// deployment removes. May be repeated [default: the working directory].
+    #[arg(long, value_name = "[PROJECT=]DIR")]
+    pub(crate) project_directory: Vec<String>,
     /// Stop services that cannot move, as on a single node, while their agent restarts.
     #[arg(long)]
     pub(crate) allow_downtime: bool,

@@ -10,9 +10,11 @@ use flocker_api::{
 };
 use flocker_base::clock::millis;
 use flocker_base::{Clock as _, Name, SystemClock};
+use flocker_protocol::upgrade::ProjectFile;
 use serde::Serialize;
 
 mod actions;
+pub(crate) mod effects;
 mod health;
 mod machine;
 mod own_files;
@@ -84,6 +86,7 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
         Target::Remote(nodes) => (nodes.context, nodes.hosts, nodes.cluster),
         Target::Default | Target::Local => (None, Vec::<Host>::new(), None),
     };
+    let files = effects::load_files(&args.project_directory)?;
     let mut logins = Vec::new();
     for host in known.iter().chain(args.hosts.iter().filter(|host| !known.contains(host))) {
         logins.push(Session::open(host, Prompts::Allowed).await.map(Arc::new));
@@ -106,7 +109,7 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
         _ => Requirement::Healthy,
     };
     let rollout = Rollout { context, args, fleet: &fleet, requirement };
-    let actions = Box::pin(rollout.report_actions(&pending)).await;
+    let actions = Box::pin(rollout.report_actions(&pending, &files)).await;
     rollout.preflight(&pending).await?;
     if args.dry_run {
         return Ok(Upgraded { nodes: names(&pending), dry_run: true, actions });
@@ -161,11 +164,15 @@ impl Rollout<'_> {
     }
 
     /// Names the changes that need action, while the operator can still decide to take it first.
-    async fn report_actions(&self, pending: &[Pending<'_>]) -> Option<Vec<Action>> {
+    async fn report_actions(
+        &self,
+        pending: &[Pending<'_>],
+        files: &[ProjectFile],
+    ) -> Option<Vec<Action>> {
         if self.args.yes && !self.args.dry_run {
             return None;
         }
-        let found = actions::find(self.fleet, pending).await?;
+        let found = actions::find(self.fleet, pending, files).await?;
         if !self.context.quiet() && !self.context.json() {
             output::note(&actions::describe(&found));
         }

@@ -32,6 +32,10 @@ pub(crate) fn upgrade() -> String {
     page(
         &[
             ("Upgrade the current context's cluster:", "flocker upgrade"),
+            (
+                "Name what the upgrade changes for two projects:",
+                "flocker upgrade --dry-run --project-directory shop --project-directory blog",
+            ),
             ("Try a build on one node:", "flocker upgrade --node eu-1 --binary ./flocker"),
         ],
         &[Degraded, NoAgent, NotFound, TimedOut, flocker_api::ErrorCode::CannotPlace],

@@ -10,7 +10,7 @@ use redb::{Database, ReadableDatabase};
 
 use super::{FORMAT, FORMAT_VERSION, META, STORE_ID, StateDb, StoreError, fatal};
 use crate::map::store::{Copied, copy_kept, copy_rows, has_tables, remove_tables};
-use crate::map::{Map, MapError};
+use crate::map::{Map, MapError, MapView};
 
 /// The file's name, in the folder of the store's file.
 pub const MAP_FILE: &str = "map.redb";
@@ -182,6 +182,17 @@ impl StateDb {
         database.close().map_err(|e| fatal(&new, &e.into()))?;
         Ok(copied)
     }
+}
+
+/// Reads a copy of a map's file, which may have been taken while an agent had it open. The copy may be written to.
+///
+/// # Errors
+/// [`StoreError::MapDamaged`], or others as of the store's own file.
+pub fn read_map_copy(path: &Path) -> Result<Arc<MapView>, StoreError> {
+    let database = Arc::new(open(path, true)?);
+    let nobody = StoreId::from_bytes([0; 16]);
+    let map = Map::open(database, nobody, Arc::new(flocker_base::SystemClock));
+    Ok(map.map_err(|e| map_damaged(path, &e.to_string()))?.view())
 }
 
 fn put_in_place(path: &Path) -> Result<(), StoreError> {

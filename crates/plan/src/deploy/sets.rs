@@ -140,7 +140,7 @@ impl Expanded {
             return Err(bad(text).hint("define each instance as a service of its own"));
         }
         for (service, number) in of_set {
-            let key = key_of(&route.key, &service, number).ok_or_else(|| {
+            let key = key_of_member(&route.key, &service, number).ok_or_else(|| {
                 bad(format!("cannot derive a route for {service} from {route}"))
                     .hint("use a lower port or a shorter host name")
             })?;
@@ -177,7 +177,8 @@ fn numbered(name: &Name, number: u16) -> Result<Name, ApiError> {
 }
 
 /// The member's own address: its name before the host, or the port that is its number further on.
-fn key_of(key: &RouteKey, member: &Name, number: u16) -> Option<RouteKey> {
+#[must_use]
+pub fn key_of_member(key: &RouteKey, member: &Name, number: u16) -> Option<RouteKey> {
     let host =
         |host: &String| Some(format!("{member}.{host}")).filter(|host| host.len() <= MAX_HOST);
     match key {

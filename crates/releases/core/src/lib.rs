@@ -29,6 +29,7 @@ pub mod spec_diff;
 pub mod summary;
 pub mod target;
 pub mod unfinished;
+pub mod upgrade;
 
 use annotations::{RELEASE, RELEASE_HELD, RELEASE_PART};
 use definitions::{Definitions, fingerprint};

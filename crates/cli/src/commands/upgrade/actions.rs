@@ -11,9 +11,11 @@ use flocker_api::{
 };
 use flocker_base::Name;
 use flocker_model::{ProjectSpec, PublishedPort, Transport};
+use flocker_protocol::upgrade::{Effects, ProjectFile};
 use serde::Serialize;
 
 use self::changes::{Change, GAPS, RELEASES};
+use super::effects;
 use super::machine::is_older;
 use super::plan::{Fleet, Pending};
 use crate::commands::node_add::survey::Survey;
@@ -23,7 +25,7 @@ const RELEASE: &str = RELEASES[RELEASES.len() - 1].0;
 /// The changes up to this release are not checked.
 const FIRST_CHECKED_FROM: &str = "0.3.0";
 /// The text names so many subjects of a change. JSON has all.
-const MAX_NAMED: usize = 8;
+const MAX_NAMED: usize = 50;
 
 /// A change, and what it affects in this cluster.
 #[derive(Debug, Serialize)]
@@ -47,6 +49,7 @@ struct Facts {
     networks: BTreeSet<String>,
     webhooks: BTreeSet<String>,
     backed_up_projects: BTreeSet<String>,
+    effects: Effects,
     unread: BTreeSet<String>,
 }
 
@@ -68,7 +71,11 @@ struct Container {
 }
 
 /// The changes that affect the cluster when these nodes are upgraded. `None` if all have this release.
-pub(super) async fn find(fleet: &Fleet, pending: &[Pending<'_>]) -> Option<Vec<Action>> {
+pub(super) async fn find(
+    fleet: &Fleet,
+    pending: &[Pending<'_>],
+    files: &[ProjectFile],
+) -> Option<Vec<Action>> {
     let is_before = |next: &Pending<'_>, release: &str| {
         next.node.version.as_deref().is_none_or(|version| is_older(version, release))
     };
@@ -95,6 +102,15 @@ pub(super) async fn find(fleet: &Fleet, pending: &[Pending<'_>]) -> Option<Vec<A
         None => Err(ApiError::internal("no agent responds")),
     };
     facts.unread.extend(read.err().map(|error| format!("the cluster ({})", error.message)));
+    // Every node has the whole map.
+    if let Some(next) = pending.iter().max_by_key(|next| next.machine.agent.is_ok()) {
+        match Box::pin(effects::find(next, files)).await {
+            Ok(effects) => facts.effects = effects,
+            Err(error) => {
+                facts.unread.insert(format!("routes and secrets ({})", error.message));
+            }
+        }
+    }
     Some(facts.actions())
 }
 
@@ -364,7 +380,15 @@ mod tests {
         };
         let found: Vec<_> =
             facts.actions().into_iter().map(|action| (action.change, action.affects)).collect();
-        let expected = [("host-paths", "library"), ("history", "db"), ("refusals", "scripts")];
+        let expected = [
+            ("host-paths", "library"),
+            ("history", "db"),
+            ("refusals", "scripts"),
+            ("private-values", "scripts"),
+            ("kept-settings", "scripts"),
+            ("isolated-clones", "scripts"),
+            ("removed-nodes", "scripts"),
+        ];
         assert_eq!(found, expected.map(|(change, subject)| (change, [subject.to_owned()].into())));
     }
 
@@ -381,9 +405,10 @@ mod tests {
 
     #[test]
     fn what_could_not_be_read_is_not_reported_as_unaffected() {
-        let facts = Facts { unread: (0..10).map(|n| n.to_string()).collect(), ..Facts::default() };
+        let facts = Facts { unread: (10..62).map(|n| n.to_string()).collect(), ..Facts::default() };
         let text = describe(&facts.actions());
-        assert!(text.contains("not-checked: 0, 1, 2, 3, 4, 5, 6, 7, and 2 more"), "{text}");
+        assert!(text.contains("not-checked: 10, 11, "), "{text}");
+        assert!(text.contains("58, 59, and 2 more"), "{text}");
         assert!(describe(&Facts::default().actions()).starts_with("none"));
     }
 

@@ -22,6 +22,8 @@ use crate::render::values::clean;
 const STEPS: &str = include_str!("steps.sh");
 /// As in `steps.sh`.
 const STAGED: &str = "/usr/bin/.flocker-new";
+/// As in `steps.sh`. It is apart from [`STAGED`], which another run may be about to install.
+const READER: &str = "/usr/bin/.flocker-reader";
 /// The step of an interrupted run may still be going on. This lock waits for it.
 const LOCK: [&str; 3] = ["flock", "--close", "/run/flocker-upgrade.lock"];
 /// Time for such a step and this one, if each stops an agent.
@@ -48,8 +50,16 @@ pub(super) struct Machine {
 }
 
 async fn step(session: &Session, arguments: &[&str]) -> Result<String, ApiError> {
+    step_with(session, arguments, Stdio::null()).await
+}
+
+async fn step_with(
+    session: &Session,
+    arguments: &[&str],
+    input: Stdio,
+) -> Result<String, ApiError> {
     let words = [&LOCK[..], &ssh::script(STEPS, arguments)].concat();
-    session.run(&ssh::as_root(&words), Stdio::null(), STEP_TIMEOUT).await
+    session.run(&ssh::as_root(&words), input, STEP_TIMEOUT).await
 }
 
 impl Machine {
@@ -104,6 +114,12 @@ impl Machine {
     /// Runs a step of `steps.sh`.
     pub(super) async fn step(&self, name: &str) -> Result<String, ApiError> {
         step(&self.session, &[name, &self.run]).await
+    }
+
+    /// Has this binary read a copy of the node's map, and returns its answer. Both are deleted again.
+    pub(super) async fn read_map(&self, binary: &Binary, input: Stdio) -> Result<String, ApiError> {
+        install::binary(&self.session, binary, READER).await?;
+        step_with(&self.session, &["effects"], input).await
     }
 
     /// Sends the binary, and checks that it runs there, accepts the configuration and has what it needs.

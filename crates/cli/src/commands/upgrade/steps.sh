@@ -2,6 +2,7 @@
 # The steps of `flocker upgrade` on a node, as root: STEP [RUN [ARGUMENT]]
 set -eu
 installed=/usr/bin/flocker staged=/usr/bin/.flocker-new previous=/usr/bin/.flocker-previous
+reader=/usr/bin/.flocker-reader
 journal=/var/lib/flocker-upgrade owner=/run/flocker-upgrade.owner
 
 fail() {
@@ -31,11 +32,33 @@ survey() {
     networks=$(timeout 20 docker -H "unix://$socket" ps --format "{{.Networks}}"); then
     echo "log-driver=$driver"
     echo "storage-driver=$(timeout 20 docker -H "unix://$socket" info --format "{{.Driver}}")"
+    if timeout 20 docker -H "unix://$socket" ps --filter network=bridge --format "guard={{.Label \"org.flocker.guard\"}}" |
+      grep -qx guard=; then echo other-on-bridge=yes; fi
     if grep -qs max-size /etc/docker/daemon.json; then echo log-limit=yes; fi
     echo "$networks" | tr , "\n" | sort -u | sed "s,.*,network/&=yes,"
   else
     echo unread=Docker
   fi
+}
+
+# Has the new binary read a copy of the map. The agent goes on writing, so a copy counts only if it is still equal afterwards.
+effects() {
+  copy=
+  trap "rm -f \"\$reader\" \"\$copy\"" EXIT
+  trap "exit 1" HUP PIPE
+  exe=$(running)
+  map=$(find "${exe%/exe}/fd" -lname "*/map.redb" -print -quit)
+  [ -n "$map" ] || fail "the agent has no map open"
+  copy=$(mktemp)
+  for _ in 1 2 3 4 5 6 7 8 9 10; do
+    cat "$map" >"$copy"
+    if cmp -s "$map" "$copy"; then
+      "$reader" --json upgrade-effects "$copy"
+      return
+    fi
+    sleep 1
+  done
+  fail "the map keeps changing"
 }
 
 # One script does all of it, so that losing the client does not leave the agent stopped.
@@ -50,7 +73,7 @@ start_staged() {
 }
 
 case $1 in
-  inspect | survey | claim) ;;
+  inspect | survey | effects | claim) ;;
   *) [ "$(cat "$owner")" = "$2" ] || fail "another upgrade has taken over, or the machine has rebooted" ;;
 esac
 
@@ -67,6 +90,7 @@ case $1 in
     [ ! -e "$journal" ] || printf "journal=%s\n" "$(cat "$journal")"
     ;;
   survey) survey ;;
+  effects) effects ;;
   claim) echo "$2" >"$owner" ;;
   confirm-claim) ;;
   check)

@@ -171,8 +171,8 @@ fn an_erased_map_names_its_volumes_and_has_no_earlier_value_in_any_page() {
     let mut volume = map.view().volumes().next().expect("a volume").spec.clone();
     volume.id = VolumeId::from_bytes([1; 16]);
     volume.name = Name::new("hooked").expect("a name");
-    volume.policy.hooks.before = [MARK].map(Into::into).into();
-    volume.policy.hooks.after = [MARK].map(Into::into).into();
+    volume.policy.hooks.before = vec![MARK.to_owned()].into();
+    volume.policy.hooks.after = vec![MARK.to_owned()].into();
     let set = |key: &str, value: &str| Annotation::set(key.to_owned(), value.into());
     let annotations = [set("kept", MARK), set("secret", MARK)];
     map.edit_annotated(&[Edit::PutVolume(volume)], &annotations).expect("edits");
@@ -195,4 +195,14 @@ fn an_erased_map_names_its_volumes_and_has_no_earlier_value_in_any_page() {
         assert_eq!(view.volumes().count(), 21);
         assert_eq!(view.annotation("kept"), Some(b"monday".as_slice()));
     }
+}
+
+#[test]
+fn a_copy_of_an_open_map_can_be_read() {
+    let (folder, path) = filled(3);
+    let db = store(folder.path());
+    let _open = open_map(&db, db.open_map().expect("opens"));
+    let copy = folder.path().join("copy");
+    std::fs::copy(path, &copy).expect("copies");
+    assert_eq!(read_map_copy(&copy).expect("reads").volumes().count(), 3);
 }

@@ -118,11 +118,11 @@ const OF_0_5: [Change; 6] = [
     Change {
         name: "exit-codes",
         advice: "Five commands have other exit codes in some situations. Check your scripts.",
-        affects: |_| ["scripts".to_owned()].into(),
+        affects: scripts,
     },
 ];
 
-const OF_0_6: [Change; 5] = [
+const OF_0_6: [Change; 17] = [
     Change {
         name: "storage-driver",
         advice: "These nodes can run no container until Docker uses overlay2 there. \
@@ -160,9 +160,85 @@ const OF_0_6: [Change; 5] = [
     Change {
         name: "refusals",
         advice: "Commands that would lose data or choose the wrong data are refused. Check your scripts.",
-        affects: |_| ["scripts".to_owned()].into(),
+        affects: scripts,
+    },
+    Change {
+        name: "deleted-routes",
+        advice: "These routes are no longer in their Compose file, so its next deployment removes them. \
+            Put back those that must stay.",
+        affects: |facts| facts.effects.deleted_routes.clone(),
+    },
+    Change {
+        name: "inherited-restrictions",
+        advice: "These routes get the restrictions of the route above them when a node is upgraded. \
+            To keep one open, give it 'basic-auth: false', 'allow: false' or 'forward-auth: false'.",
+        affects: |facts| facts.effects.inheriting_routes.clone(),
+    },
+    Change {
+        name: "added-routes",
+        advice: "These routes were added by a command, and get their service's restrictions with its \
+            next deployment. To keep one open, write it into the Compose file.",
+        affects: |facts| facts.effects.restricted_added_routes.clone(),
+    },
+    Change {
+        name: "secret-files",
+        advice: "The next deployment restarts these services, whose secrets get the owner and mode of \
+            their files. Check that the container's user can read them, or set 'mode: 0444'.",
+        affects: |facts| facts.effects.services_with_other_secrets.clone(),
+    },
+    Change {
+        name: "not-compared",
+        advice: "'deleted-routes' or 'secret-files' may apply to these routes and services, whose Compose \
+            file was not read. Name it with --project-directory, and its profiles in COMPOSE_PROFILES.",
+        affects: |facts| facts.effects.not_compared.clone(),
+    },
+    Change {
+        name: "ssh-restrictions",
+        advice: "On these routes, a key with options in authorized_keys needs its derived key there, \
+            and the server sees its clients' addresses.",
+        affects: |facts| facts.effects.ssh_routes.clone(),
+    },
+    Change {
+        name: "default-bridge",
+        advice: "These nodes have other containers on Docker's default bridge, which will not reach \
+            a service's bridge address. Use a published port, a route or a named network.",
+        affects: |facts| facts.nodes(|node| node.get("other-on-bridge").is_some()),
+    },
+    Change {
+        name: "private-values",
+        advice: "Plans, 'service show' and the read-only page hide commands, variables and logs. \
+            Add --show-values where you need them.",
+        affects: scripts,
+    },
+    Change {
+        name: "kept-settings",
+        advice: "'https enable', 'route add' and similar commands keep the settings that they leave out. \
+            Check scripts that rely on a reset.",
+        affects: scripts,
+    },
+    Change {
+        name: "isolated-clones",
+        advice: "A new clone has no outside network and no schedules. \
+            Add --allow-network or --allow-schedules to 'deploy --clone-from' where it needs them.",
+        affects: scripts,
+    },
+    Change {
+        name: "existing-clones",
+        advice: "These clones stay as they are. One that is removed and cloned again is isolated.",
+        affects: |facts| facts.effects.clones.clone(),
+    },
+    Change {
+        name: "removed-nodes",
+        advice: "A removed node erases the cluster's keys, secrets and definitions, and keeps its volumes. \
+            Save a definition that only such a node has before you start this release there.",
+        affects: scripts,
     },
 ];
+
+/// Scripts cannot be seen, so their changes are always named.
+fn scripts(_: &Facts) -> BTreeSet<String> {
+    ["scripts".to_owned()].into()
+}
 
 /// What the check itself lacks, whatever the release.
 pub(super) const GAPS: [Change; 2] = [

@@ -1,0 +1,55 @@
+//! What `flocker upgrade` asks the new binary about a node's map, and its answer. Neither has a private value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker_api::Schema;
+use flocker_base::Name;
+use flocker_manifest::{Project, RouteDraft};
+use flocker_model::SecretUse;
+use serde::{Deserialize, Serialize};
+
+/// The parts of a project's Compose file whose next deployment may act differently. A cluster does not store the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectFile {
+    pub name: Name,
+    pub routes: Vec<RouteDraft>,
+    /// By service.
+    pub secrets: BTreeMap<Name, Vec<SecretUse>>,
+    /// The services of inactive profiles, of which it says nothing.
+    pub disabled_services: Vec<Name>,
+}
+
+impl From<Project> for ProjectFile {
+    fn from(project: Project) -> Self {
+        let services = project.deployment.services.into_iter();
+        Self {
+            name: project.name,
+            routes: project.deployment.routes,
+            secrets: services.map(|service| (service.name, service.secrets)).collect(),
+            disabled_services: project.disabled_services,
+        }
+    }
+}
+
+/// What this release does differently from 0.5.0 in one cluster. Routes are given as URLs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Effects {
+    /// The routes that the next deployment of their file removes.
+    pub deleted_routes: BTreeSet<String>,
+    /// The routes that get a restriction from a route above them, with the upgrade.
+    pub inheriting_routes: BTreeSet<String>,
+    /// The added routes that get their service's restrictions, with the next deployment.
+    pub restricted_added_routes: BTreeSet<String>,
+    pub ssh_routes: BTreeSet<String>,
+    /// The services whose secrets get another owner or mode, with the next deployment.
+    pub services_with_other_secrets: BTreeSet<String>,
+    /// The routes and services that could be among the above, but whose file was not given.
+    pub not_compared: BTreeSet<String>,
+    /// The projects that are clones.
+    pub clones: BTreeSet<String>,
+}
+
+impl Schema for Effects {
+    const SCHEMA: &'static str = "flocker.upgrade-effects/1";
+}
