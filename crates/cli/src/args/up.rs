@@ -57,7 +57,7 @@ pub(crate) struct Up {
     #[arg(long, value_name = "NAME")]
     pub(crate) zone: Option<Name>,
     /// Run as a witness, which votes in failovers and forwards requests but gets no volumes or
-    /// services. A small machine is enough. Restart without this flag to become a full node.
+    /// services. It has the cluster's keys and secrets. A small machine is enough. Restart without this flag to become a full node.
     #[arg(long)]
     pub(crate) witness: bool,
     /// This node's lease duration, from `1s` to `10m`. With a shorter lease, its services fail over
