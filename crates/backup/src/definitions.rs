@@ -13,14 +13,16 @@ use flocker_api::ApiError;
 use flocker_base::WallTime;
 use flocker_gossip::model::{BundleId, ContainerSpec, ImagePin};
 use flocker_manifest::SecretValue;
+use flocker_manifest::route::rules::url;
 use flocker_notifications::annotations::NOTIFY_RECEIVER;
 use flocker_notifications::records::sealing_name;
 use flocker_protocol::api_token::TokenId;
 use flocker_protocol::backup::{Attachments, Backup};
 use flocker_protocol::link::on_thread;
-use flocker_records::annotations::{NETWORK_RANGE, ROUTE_RULE, SCHEDULE};
+use flocker_records::annotations::{NETWORK_RANGE, ROUTE_FROM_FILE, ROUTE_RULE, SCHEDULE};
 use flocker_records::{groups, isolation, lifecycle, projects};
 use flocker_releases_core::ran;
+use flocker_releases_core::target::present;
 use flocker_restic::{Call, Restic, ResticError};
 use futures_util::{StreamExt as _, stream};
 use tempfile::TempDir;
@@ -146,6 +148,13 @@ pub(crate) fn records(cx: &Context, settings: Option<&Settings>) -> Definitions 
 fn capture_cluster_settings(cx: &Context, all: &mut Definitions) {
     let view = cx.map_view();
     all.route_rules = ROUTE_RULE.all(&view).collect();
+    all.route_origins = ROUTE_FROM_FILE.all(&view).collect();
+    // Only its release knows the routes of a project that release 0.5 has deployed last.
+    for project in view.projects() {
+        let routes = present(&view, &project.name).routes.into_values();
+        let of_file = routes.filter(|route| route.is_from_file);
+        all.route_origins.extend(of_file.map(|route| (url(&route.spec.key), true)));
+    }
     all.network_range = NETWORK_RANGE.readable(&view, &()).map(|range| range.to_string());
     let open = |sealed: &str| -> anyhow::Result<SecretValue> {
         let key = cx.certificate.sealing_key().map_err(anyhow::Error::msg)?;

@@ -48,6 +48,9 @@ pub struct Definitions {
     /// The restrictions that outlive their routes, by URL.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) route_rules: StoredRules,
+    /// Whether each route came from a file, by URL, as far as that is known.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) route_origins: BTreeMap<String, bool>,
     /// The deployed files of projects that were taken from earlier definitions.
     #[serde(skip)]
     pub(crate) earlier_files: BTreeSet<String>,

@@ -179,13 +179,16 @@ mappings! {
             ("redirect-status", "301, 302, 303, 307 or 308 [308]"),
             ("keep-path", "false: do not append the rest of the path and the query to the \
                 redirect [true]"),
-            ("basic-auth", "secret with an htpasswd file of the permitted users [none]"),
-            ("allow", "addresses or networks of the permitted clients [all]"),
+            ("basic-auth", "secret with an htpasswd file of the permitted users, or false \
+                [as the route above]"),
+            ("allow", "addresses or networks of the permitted clients, or false \
+                [as the route above]"),
             ("trusted-proxies", "addresses or networks whose X-Forwarded-For names the client \
                 [none]"),
             ("share-with", "projects that may add paths to this host, or hosts under this \
                 wildcard [none]"),
-            ("forward-auth", "service that is asked about each request, or a mapping [none]"),
+            ("forward-auth", "service that is asked about each request, a mapping, or false \
+                [as the route above]"),
         ],
     }]);
     FORWARD_AUTH = Known::only(&[Group {

@@ -98,6 +98,8 @@ annotations! {
     /// When an image with a periodic pull policy was last pulled and for which node, by a hash of its name.
     PULLED: "pulled/" String => (flocker_base::WallTime, StoreId), JSON, "the next deployment pulls the image";
     REWIND: "rewind/" VolumeId => Rewind, JSON, "the services that depend on the volume are not restarted";
+    /// Whether a route came from a file, or else from a command, by URL. Routes of release 0.5 have none.
+    ROUTE_FROM_FILE: "route-from-file/" String => bool, TEXT, "the project's release says where the route came from";
     /// The rule of a URL, which outlives its route.
     ROUTE_RULE: "route-rule/" String => StoredRule, JSON, "its path is restricted only while it has its route";
     SCHEDULE: "schedule/" (ServiceId, StoreId) => schedule::History, JSON,

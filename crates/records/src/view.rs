@@ -1,11 +1,14 @@
 //! What the pure planners derive from the map's definitions.
 
+use std::collections::BTreeSet;
+
 use flocker_gossip::map::MapView;
-use flocker_model::ServiceSpec;
+use flocker_manifest::route::rules::url;
+use flocker_model::{RouteKey, ServiceSpec};
 use flocker_plan::networks::Networks;
 use flocker_routes_core::sites::Sites;
 
-use crate::annotations::ROUTE_RULE;
+use crate::annotations::{ROUTE_FROM_FILE, ROUTE_RULE};
 
 /// What `derive` returns. If the map has this very definition, that is computed once for each state of the map.
 /// `kind` must be of a type that belongs to the caller.
@@ -38,4 +41,16 @@ pub fn sites_of(view: &MapView) -> Sites<'_> {
         &mut view.projects().map(|project| &project.spec),
     )
     .with_stored(ROUTE_RULE.all(view).collect())
+    .with_added(&added_routes(view))
+}
+
+/// Whether a route came from a file, if that is recorded.
+pub fn is_from_file(view: &MapView, key: &RouteKey) -> Option<bool> {
+    ROUTE_FROM_FILE.readable(view, &url(key))
+}
+
+/// The URLs of the routes that commands have added.
+pub(crate) fn added_routes(view: &MapView) -> BTreeSet<String> {
+    let added = ROUTE_FROM_FILE.all(view).filter(|(_, is_from_file)| !is_from_file);
+    added.map(|(url, _)| url).collect()
 }

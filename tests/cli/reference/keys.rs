@@ -6,7 +6,9 @@ use flocker::manifest::loader::{self, Options};
 use serde_json::{Value, json};
 
 use super::{NOTICE, markdown, require_current};
-use Type::{Boolean, List, Nested, Number, Scalar, Text, TextOr, TextOrList, Texts, Words};
+use Type::{
+    Boolean, List, Nested, Number, OrFalse, Scalar, Text, TextOr, TextOrList, Texts, Words,
+};
 
 const COMPOSE_SCHEMA: &str =
     "https://raw.githubusercontent.com/compose-spec/compose-spec/master/schema/compose-spec.json";
@@ -39,6 +41,8 @@ enum Type {
     Nested(&'static str),
     /// A text, or such a mapping.
     TextOr(&'static str),
+    /// This type, or `false`.
+    OrFalse(&'static Type),
 }
 
 struct Mapping {
@@ -97,11 +101,11 @@ const MAPPINGS: &[Mapping] = &[
             (Text, "redirect: 'https://example.com'"),
             (Words(&["301", "302", "303", "307", "308"]), "redirect-status: 302, redirect: /new"),
             (Boolean, "keep-path: false, redirect: /new"),
-            (Text, "basic-auth: staff"),
-            (TextOrList, "allow: [203.0.113.0/24]"),
+            (OrFalse(&Text), "basic-auth: staff"),
+            (OrFalse(&TextOrList), "allow: [203.0.113.0/24]"),
             (TextOrList, "trusted-proxies: [10.0.0.0/24]"),
             (TextOrList, "share-with: [blog]"),
-            (TextOr("forward-auth"), "forward-auth: authelia"),
+            (OrFalse(&TextOr("forward-auth")), "forward-auth: authelia"),
         ],
     },
     Mapping {
@@ -208,6 +212,7 @@ impl Type {
             List(item) => json!({"type": "array", "items": item.schema()}),
             Texts => json!({"type": "object", "additionalProperties": Text.schema()}),
             TextOr(name) => json!({"anyOf": [Text.schema(), definition(name)]}),
+            OrFalse(other) => json!({"anyOf": [other.schema(), {"const": false}]}),
             Nested(name) => json!({"allOf": [definition(name)]}),
         }
     }

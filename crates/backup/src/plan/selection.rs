@@ -38,6 +38,7 @@ pub(crate) fn add_later_routes(earlier: &mut Definitions, later: &Definitions) {
         }
     }
     earlier.route_rules.clone_from(&later.route_rules);
+    earlier.route_origins.extend(later.route_origins.clone());
     for route in &later.routes {
         if earlier.service_specs().any(|service| service.id == route.service)
             && earlier.routes.iter().all(|known| known.key != route.key)
@@ -96,6 +97,9 @@ pub(crate) fn rewind(
     all.projects.retain(|other| other.spec.name != *project);
     all.services.retain(|service| !is_replaced(service.spec.id));
     all.routes.retain(|route| !is_replaced(route.service));
+    for (url, is_from_file) in &earlier.route_origins {
+        all.route_origins.entry(url.clone()).or_insert(*is_from_file);
+    }
     let unused =
         later.saved.volumes_of(project).filter(|volume| all.users(volume.id).next().is_none());
     let unused = Vec::from_iter(unused.map(|volume| volume.id));

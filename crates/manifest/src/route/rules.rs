@@ -6,8 +6,12 @@
 //!
 //! A route that an operator adds to a restricted service has no entry in the label. Its key ends with `//`, and it
 //! [inherits] the restrictions of the service's other routes. Release 0.4 finds no rule for it, and closes it.
+//!
+//! Release 0.5 closes all routes of a label that has an unknown field. So the label has each of a rule's
+//! [lifts](Rule::lifts) as an empty entry of its own, such as `http://example.com/health basic-auth`, which no route
+//! matches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use flocker_base::Name;
@@ -109,6 +113,12 @@ pub fn inherits(key: &RouteKey) -> bool {
     matches!(key, RouteKey::HttpHost(text) | RouteKey::TlsName(text) if text.ends_with("//"))
 }
 
+/// Whether a route is served with the rule that a file has given it. Only that file's deployment can keep it.
+#[must_use]
+pub fn has_own_rule(key: &RouteKey) -> bool {
+    needs_rule(key) && !inherits(key)
+}
+
 /// The key of the same address, for which [`inherits`] holds.
 #[must_use]
 pub fn inheriting(key: &RouteKey) -> RouteKey {
@@ -154,6 +164,37 @@ pub struct Rule {
     /// The service that is asked about each request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forward_auth: Option<ForwardAuth>,
+    /// The restrictions that are set to `false`, and so are not inherited from the routes above.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lifts: BTreeSet<Restriction>,
+}
+
+/// A kind of rule that turns some clients away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "RouteRestriction"))]
+#[serde(rename_all = "kebab-case")]
+pub enum Restriction {
+    /// The client needs a password.
+    BasicAuth,
+    /// The client needs a listed address.
+    Allow,
+    /// Another service decides.
+    ForwardAuth,
+}
+
+impl Restriction {
+    /// All kinds.
+    pub const ALL: [Self; 3] = [Self::BasicAuth, Self::Allow, Self::ForwardAuth];
+
+    /// Its key in a Compose file.
+    #[must_use]
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::BasicAuth => "basic-auth",
+            Self::Allow => "allow",
+            Self::ForwardAuth => "forward-auth",
+        }
+    }
 }
 
 /// A service that decides whether a request is admitted.
@@ -201,8 +242,43 @@ impl Rule {
             allow: other.allow.clone(),
             forward_auth: other.forward_auth.clone(),
             trusted_proxies: other.trusted_proxies.clone(),
+            lifts: &self.lifts & &other.lifts,
             ..self.clone()
         }
+    }
+
+    const fn has(&self, restriction: Restriction) -> bool {
+        match restriction {
+            Restriction::BasicAuth => self.basic_auth.is_some(),
+            Restriction::Allow => !self.allow.is_empty(),
+            Restriction::ForwardAuth => self.forward_auth.is_some(),
+        }
+    }
+
+    /// This rule, with what the one above it says of each restriction that it neither sets nor lifts.
+    ///
+    /// A check of the client's address comes with its own trusted proxies. Others could let a client claim any address.
+    #[must_use]
+    pub fn below(&self, above: &Self) -> Self {
+        let mut rule = self.clone();
+        let is_undecided = |kind: &Restriction| !self.has(*kind) && !self.lifts.contains(kind);
+        for kind in Restriction::ALL.into_iter().filter(is_undecided) {
+            match kind {
+                _ if !above.has(kind) => rule.lifts.extend(above.lifts.get(&kind)),
+                Restriction::BasicAuth => rule.basic_auth.clone_from(&above.basic_auth),
+                Restriction::Allow => {
+                    rule.allow.clone_from(&above.allow);
+                    rule.trusted_proxies.clone_from(&above.trusted_proxies);
+                }
+                Restriction::ForwardAuth => {
+                    rule.forward_auth.clone_from(&above.forward_auth);
+                    if rule.allow.is_empty() {
+                        rule.trusted_proxies.clone_from(&above.trusted_proxies);
+                    }
+                }
+            }
+        }
+        rule
     }
 
     /// Whether any client reaches the service.
@@ -255,6 +331,7 @@ impl fmt::Display for Rule {
         ] {
             parts.extend((!list.is_empty()).then(|| format!("{key} {}", list.join(" "))));
         }
+        parts.extend(self.lifts.iter().map(|lifted| format!("{} false", lifted.key())));
         f.write_str(&parts.join("; "))
     }
 }
@@ -271,12 +348,24 @@ impl Rules {
     #[must_use]
     pub fn of(options: &ContainerOptions) -> Self {
         let Some(text) = options.label(Self::LABEL) else { return Self::default() };
-        let rules = Self(serde_json::from_str(text).unwrap_or_default());
+        let mut rules = Self(serde_json::from_str(text).unwrap_or_default());
+        let lifts = Vec::from_iter(rules.0.extract_if(.., |key, _| key.contains(' ')));
+        for (url, key) in lifts.iter().filter_map(|(entry, _)| entry.split_once(' ')) {
+            let lifted = Restriction::ALL.into_iter().find(|kind| kind.key() == key);
+            rules.0.entry(url.to_owned()).or_default().lifts.extend(lifted);
+        }
         if rules.encode().as_deref() == Some(text) { rules } else { Self::default() }
     }
 
     fn encode(&self) -> Option<String> {
-        serde_json::to_string(&self.0).ok().filter(|_| !self.0.is_empty())
+        let mut entries = BTreeMap::new();
+        for (url, rule) in &self.0 {
+            entries.insert(url.clone(), Rule { lifts: BTreeSet::new(), ..rule.clone() });
+            for lifted in &rule.lifts {
+                entries.insert(format!("{url} {}", lifted.key()), Rule::default());
+            }
+        }
+        serde_json::to_string(&entries).ok().filter(|_| !entries.is_empty())
     }
 
     /// Replaces those of a container.

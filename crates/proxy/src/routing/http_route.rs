@@ -18,7 +18,7 @@ use crate::routing::htpasswd::Htpasswd;
 pub struct HttpRoute {
     /// A host name, or `*.example.com` for any one label before the domain.
     pub host: String,
-    /// Whole segments, case-sensitive. The longest prefix wins, and inherits no rule from a shorter one.
+    /// Whole segments, case-sensitive. The longest prefix wins, so it must repeat the rules that it inherits.
     /// A prefix with a percent-escape, or with an empty or dot segment, closes the host's root instead.
     pub path: String,
     /// The service that gets the requests.

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
 use flocker_gossip::map::MapView;
-use flocker_manifest::route::rules::{Address, Rules, inherits, needs_rule, url};
-use flocker_model::RouteKey;
+use flocker_manifest::route::rules::{Address, Rules, has_own_rule, needs_rule, url};
 use flocker_plan::model;
 use flocker_records::annotations::ROUTE_RULE;
-use flocker_records::route_changes::last_restriction;
+use flocker_records::route_changes::{last_restriction, without_earlier_lifts};
 
 use crate::definitions::{Definitions, Route};
 
@@ -65,7 +64,8 @@ impl Definitions {
         present: &Self,
         kept: &BTreeSet<&Name>,
     ) -> Vec<String> {
-        let stored = ROUTE_RULE.all(view);
+        let all = BTreeMap::from_iter(ROUTE_RULE.all(view));
+        let stored = all.clone().into_iter();
         let stored = BTreeMap::from_iter(
             stored.filter(|(_, own)| own.project.as_ref() == Some(&self.project.name)),
         );
@@ -76,8 +76,9 @@ impl Definitions {
         for (name, service) in &mut self.services {
             let mut rules = Rules::of(service.spec.options());
             let released = rules.clone();
-            for (url, rule) in rules.0.iter_mut().filter(|(_, rule)| rule.restricts()) {
-                if let Some(last) = last_restriction(&stored, url) {
+            for (url, rule) in &mut rules.0 {
+                *rule = without_earlier_lifts(&all, url, rule);
+                if let Some(last) = last_restriction(&stored, url).filter(|_| rule.restricts()) {
                     *rule = rule.restricted_like(last);
                 }
             }
@@ -101,11 +102,10 @@ impl Definitions {
             (!*is_from_file && !needs_rule(&spec.key))
                 || rules.get(service).is_none_or(|rules| rules.fits(&spec.key))
         });
-        let is_ruled = |key: &RouteKey| needs_rule(key) && !inherits(key);
         let keys = self.active_routes().map(|route| &route.spec.key);
-        let ruled = BTreeSet::from_iter(keys.filter(|key| is_ruled(key)).map(url));
+        let ruled = BTreeSet::from_iter(keys.filter(|key| has_own_rule(key)).map(url));
         self.routes.retain(|_, Route { spec, .. }| {
-            is_ruled(&spec.key) || !ruled.contains(&url(&spec.key))
+            has_own_rule(&spec.key) || !ruled.contains(&url(&spec.key))
         });
     }
 }

@@ -17,7 +17,7 @@ use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 use flocker_protocol::definition_size::{check_service_size, check_size};
 use flocker_records::annotations::SECRET_GENERATION;
-use flocker_records::view::sites_of;
+use flocker_records::view::{is_from_file, sites_of};
 use flocker_records::{lifecycle, projects, updates};
 use flocker_routes_core::sites::Sites;
 use serde::{Deserialize, Serialize};
@@ -110,7 +110,7 @@ impl Definitions {
             secrets,
         };
         for route in view.routes() {
-            found.add_route(route.spec.clone(), false);
+            found.add_route(route.spec.clone(), is_from_file(view, &route.key).unwrap_or(false));
         }
         found.complete(view);
         found

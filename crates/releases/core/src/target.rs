@@ -3,10 +3,11 @@
 use flocker_base::{Name, ServiceId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::Typed as _;
-use flocker_manifest::route::rules::{inherits, needs_rule};
+use flocker_manifest::route::rules::has_own_rule;
 use flocker_model::{ServiceSpec, VolumeSpec};
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::updates;
+use flocker_records::view::is_from_file;
 
 use crate::definitions::{Definitions, Route, essence};
 use crate::{Body, Release, origins, passes, rivals, whole};
@@ -57,7 +58,7 @@ impl Target {
             let mut lost = rival.definitions;
             // A route that depends on a rule goes with the release that has that rule, whoever wrote it.
             lost.routes.retain(|_, Route { spec, is_from_file, .. }| {
-                *is_from_file || needs_rule(&spec.key) && !inherits(&spec.key)
+                *is_from_file || has_own_rule(&spec.key)
             });
             body.replaced.extend(lost.fingerprints());
             body.removed.extend(lost.specs().map(|spec| living_id(view, spec.id)));
@@ -187,7 +188,7 @@ pub fn present(view: &MapView, project: &Name) -> Definitions {
         let is_dormant = !wanted.services.contains_key(&route.service)
             && !found.services.contains_key(&route.service);
         if let Some(own) = found.routes.get_mut(address) {
-            own.is_from_file = route.is_from_file;
+            own.is_from_file = is_from_file(view, &route.spec.key).unwrap_or(route.is_from_file);
         } else if is_due || is_dormant {
             found.routes.insert(address.clone(), route.clone());
         }

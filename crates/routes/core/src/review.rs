@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use flocker_base::Name;
 use flocker_manifest::route::rules::{Address, Rule};
 
-use crate::sites::{Closed, InForce, Sites, StoredRule, StoredRules};
+use crate::sites::{Closed, InForce, Inherited, Sites, StoredRule, StoredRules};
 
 #[cfg(test)]
 mod tests;
@@ -53,25 +53,28 @@ pub fn review(
             let is_changed = old.get(url).is_some_and(|was| new.get(url) != Some(was));
             removed.as_ref() != Some(url) && !is_changed
         }),
-        Authority::GoingBack | Authority::Removal => {
-            // A longer path has no restriction of a shorter one, so a route that returns could open a part of it.
-            let returning =
-                new.iter().filter(|(url, own)| own.rule.is_open() && !stored.contains_key(*url));
-            let kept = Vec::from_iter(returning.filter_map(|(url, own)| {
-                let rule = own.rule.restricted_like(restriction_around(&stored, url)?);
-                Some((url.clone(), StoredRule { rule, ..own.clone() }))
-            }));
-            stored.extend(kept);
-        }
+        Authority::GoingBack | Authority::Removal => {}
     }
     remember(&mut stored, new);
-    let all = stored.clone();
-    stored.retain(|url, own| {
-        let is_exception = own.rule.is_open() && restriction_around(&all, url).is_some();
-        !is_own(own) || own.rule.restricts() || !own.rule.share_with.is_empty() || is_exception
+    stored.retain(|_, own| {
+        let Rule { share_with, lifts, .. } = &own.rule;
+        !is_own(own) || own.rule.restricts() || !share_with.is_empty() || !lifts.is_empty()
     });
     let after = after.with_stored(stored.clone());
-    Review { stored, warnings: differences(before, &after, authority) }
+    let mut warnings = differences(before, &after, authority);
+    warnings.extend(bypasses(before, &after, authority));
+    Review { stored, warnings }
+}
+
+/// The ways round a restriction that are new. A deployment names all those of its services.
+fn bypasses(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> Vec<String> {
+    let known = before.bypasses();
+    let is_told = |found: &(Name, String)| match authority {
+        Authority::Deployment { services, .. } if services.contains(&found.0) => true,
+        Authority::Removal => false,
+        _ => !known.contains(found),
+    };
+    after.bypasses().into_iter().filter(is_told).map(|(_, warning)| warning).collect()
 }
 
 /// The rule that the routes of these projects give each address.
@@ -118,6 +121,36 @@ pub fn last_restriction<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Ru
     own.or_else(|| restriction_around(stored, url)).filter(|rule| rule.restricts())
 }
 
+/// A rule that returns with a rollback or a restore. Below a stored restriction, it lifts only what its URL lifted last.
+pub fn without_earlier_lifts(stored: &StoredRules, url: &str, rule: &Rule) -> Rule {
+    let covers = |other: &str| {
+        let both = Address::of_url(other).zip(Address::of_url(url));
+        both.is_some_and(|(above, own)| {
+            other != url && above.covers(&Address { is_tls: above.is_tls, ..own })
+        })
+    };
+    let mut rule = rule.clone();
+    if stored.iter().any(|(other, own)| own.rule.restricts() && covers(other)) {
+        let last = stored.get(url).map(|own| &own.rule.lifts);
+        rule.lifts.retain(|kind| last.is_some_and(|lifts| lifts.contains(kind)));
+    }
+    rule
+}
+
+/// Tells of a restriction that an address does not set itself.
+fn inheritance(address: Address<'_>, source: Inherited, service: &str) -> String {
+    match source {
+        Inherited::FromAbove => format!(
+            "{address} inherits the restrictions of the routes above it; to lift one, set it to \
+             false on this route"
+        ),
+        Inherited::FromService => format!(
+            "{address} inherits the restrictions of service {service}; to open it, give it a route \
+             in the file"
+        ),
+    }
+}
+
 fn differences(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> Vec<String> {
     let (old, new) = (before.in_force(), after.in_force());
     let stored = before.stored().keys().filter_map(|url| Address::of_url(url));
@@ -136,6 +169,13 @@ fn differences(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> 
             warnings.push(format!(
                 "{address} is closed from now on, because its 'forward-auth' asks service {asked}"
             ));
+        }
+        let inherited_before = old.0.get(&address).and_then(|own| own.inherited);
+        if let Some(source) = new.0.get(&address).and_then(|own| own.inherited)
+            && inherited_before.is_none()
+            && target.rule.is_ok()
+        {
+            warnings.push(inheritance(address, source, service));
         }
         let was_served = old.0.get(&address).is_some_and(|own| own.rule.is_ok());
         match (&target.rule, was) {

@@ -1,7 +1,7 @@
 //! Joins HTTP and HTTPS routes with their rules and projects, and says who may add one. Pure.
 //! A route whose rule is unknown is closed, never open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::{Name, ServiceId};
 use flocker_manifest::route::rules::{
@@ -10,9 +10,11 @@ use flocker_manifest::route::rules::{
 use flocker_model::{ProjectSpec, RouteKey, RouteSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
+mod bypasses;
 mod resolution;
 
-pub use resolution::{Closed, InForce, Target};
+pub use bypasses::bypass_warning;
+pub use resolution::{Closed, InForce, Inherited, Target};
 
 /// The rule of an address, stored apart from its route and its service so that it outlives them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,8 @@ pub struct Entry<'a> {
     pub rule: Option<Rule>,
     /// It has no rule of its own, and gets the restrictions of its service's other routes.
     inherits: bool,
+    /// A command has added it, so it gets those of every host, and not only of its own.
+    is_added: bool,
 }
 
 impl Entry<'_> {
@@ -55,6 +59,8 @@ impl Entry<'_> {
 /// The routes by host.
 pub struct Sites<'a> {
     hosts: BTreeMap<&'a str, Vec<Entry<'a>>>,
+    /// The routes of other protocols.
+    others: Vec<&'a RouteSpec>,
     services: BTreeMap<ServiceId, Service<'a>>,
     stored: StoredRules,
 }
@@ -92,7 +98,7 @@ impl<'a> Sites<'a> {
             owners.extend(project.services.values().map(|name| (name, &project.name)));
         }
         let (hosts, stored) = Default::default();
-        let mut sites = Self { hosts, services: BTreeMap::new(), stored };
+        let mut sites = Self { hosts, others: Vec::new(), services: BTreeMap::new(), stored };
         for service in services {
             let unit = service.member.as_ref().map_or(&service.name, |member| &member.set);
             let rules = Rules::of(service.options());
@@ -106,14 +112,18 @@ impl<'a> Sites<'a> {
             sites.services.insert(service.id, details);
         }
         for spec in routes {
-            let Some(address) = Address::of(&spec.key) else { continue };
+            let Some(address) = Address::of(&spec.key) else {
+                sites.others.push(spec);
+                continue;
+            };
+            let is_added = inherits(&spec.key);
             let service = sites.services.get(&spec.service);
             let (rule, inherits) = match service {
                 Some(service) => service.rule_of(&spec.key),
                 None => ((!needs_rule(&spec.key)).then(Rule::default), false),
             };
             let project = service.and_then(|service| service.project);
-            let entry = Entry { address, spec, project, rule, inherits };
+            let entry = Entry { address, spec, project, rule, inherits, is_added };
             sites.hosts.entry(address.host).or_default().push(entry);
         }
         sites
@@ -124,19 +134,45 @@ impl<'a> Sites<'a> {
         Self { stored, ..self }
     }
 
+    /// Marks the routes with these URLs as added by a command. The key says so only if the service had a restriction
+    /// at that time.
+    #[must_use]
+    pub fn with_added(mut self, urls: &BTreeSet<String>) -> Self {
+        for entry in self.hosts.values_mut().flatten() {
+            if let Some(service) = self.services.get(&entry.spec.service)
+                && !needs_rule(&entry.spec.key)
+                && service.rules.get(&entry.spec.key).is_none()
+                && urls.contains(&entry.address.to_string())
+            {
+                entry.rule = (!service.is_unreadable).then(Rule::default);
+                entry.inherits = true;
+                entry.is_added = true;
+            }
+        }
+        self
+    }
+
+    /// The rules in the definition of a service.
+    fn defined_rules(&self, id: ServiceId) -> impl Iterator<Item = (Address<'_>, Rule)> {
+        let rules = self.services.get(&id).into_iter().flat_map(|own| &own.rules.0);
+        rules.filter_map(|(url, rule)| Some((Address::of_url(url)?, rule.clone())))
+    }
+
     pub const fn stored(&self) -> &StoredRules {
         &self.stored
     }
 
-    /// The stored restrictions of a service, by URL.
-    pub fn stored_for(&self, id: ServiceId) -> impl Iterator<Item = (&String, &Rule)> {
-        let is_own = move |stored: &StoredRule| {
-            self.name_of(id) == Some(&stored.service)
-                && self.project_of(id) == stored.project.as_ref()
-        };
-        let own =
-            self.stored.iter().filter(move |(_, stored)| stored.rule.restricts() && is_own(stored));
-        own.map(|(url, stored)| (url, &stored.rule))
+    /// Whether a service has a restriction: in its definition, stored, or inherited.
+    pub fn is_restricted(&self, id: ServiceId) -> bool {
+        self.stored.values().any(|stored| self.is_stored_for(stored, id))
+            || !self.restrictions(id, &self.in_force()).is_empty()
+    }
+
+    /// Whether a stored rule is a restriction of this service.
+    fn is_stored_for(&self, stored: &StoredRule, id: ServiceId) -> bool {
+        stored.rule.restricts()
+            && self.name_of(id) == Some(&stored.service)
+            && self.project_of(id) == stored.project.as_ref()
     }
 
     /// The service that a route of `asker` is to ask. One that has since taken its name is not trusted.

@@ -1,5 +1,7 @@
 //! `route add` and `route rm`: routes that are edited outside a deployment.
 
+use std::collections::BTreeMap;
+
 use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{Capability, require};
 use flocker_agent::context::error::of_map;
@@ -60,8 +62,7 @@ fn key_for(
     let view = cx.map_view();
     let url = rules::url(&key);
     let rule = all.get(&key);
-    let is_restricted = all.restricted().next().is_some()
-        || sites_of(&view).stored_for(service.id).next().is_some();
+    let is_restricted = sites_of(&view).is_restricted(service.id);
     let needs_certificate = Address::of(&key).is_some_and(|at| {
         at.is_tls && (rule.map_or(is_restricted, Rule::reads_requests) || !at.path.is_empty())
     });
@@ -75,8 +76,7 @@ fn key_for(
             .hint("add it to the service's 'x-flocker.routes', and deploy")
     };
     let present = existing(&view, &key);
-    let has_rule = |key: &RouteKey| rules::needs_rule(key) && !rules::inherits(key);
-    if present.is_some_and(|old| has_rule(&old.key) != rule.is_some()) {
+    if present.is_some_and(|old| rules::has_own_rule(&old.key) != rule.is_some()) {
         return Err(refusal("it exists with other rules"));
     }
     let key = match present.filter(|old| old.service == service.id) {
@@ -151,7 +151,11 @@ fn add(cx: &Context, new: &RouteSpec, replace: bool) -> Result<ChangeKind, ApiEr
         }
         Some(_) => ChangeKind::Changed,
     };
+    // A route that stays with its service keeps its origin. One with a rule is the deployed file's.
+    let is_new = present.is_none_or(|old| old.service != new.service);
+    let origin = is_new.then(|| (rules::url(key), rules::has_own_rule(key)));
     let change = RouteChange {
+        from_file: BTreeMap::from_iter(origin),
         written: vec![new],
         removed: Vec::from_iter(present),
         ..RouteChange::new(Authority::RouteCommand { removed: None })

@@ -11,20 +11,20 @@ use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{
     NetworkMode, ProjectSpec, RouteKey, RouteSpec, ServiceSpec, Transport,
 };
-use flocker_manifest::route::rules::{Address, Rules, inherits, is_extended, needs_rule, url};
+use flocker_manifest::route::rules::{Address, Rules, inherits, is_extended, url};
 use flocker_plan::deploy::{Existing, Plan};
 use flocker_records::annotations::ROUTE_RULE;
 use flocker_records::route_changes::{Authority, Reviewed, RouteChange};
-use flocker_routes_core::sites::Sites;
+use flocker_routes_core::sites::{InForce, Inherited, Sites, bypass_warning};
 
-/// Refuses a plan's routes, or adds the removal of those that they replace, and warnings. `is_added` tells the routes
-/// that an operator has added, which stay when their host gets a restriction.
+/// Refuses a plan's routes, or adds warnings and the removal of the routes that end. `earlier` are the routes that
+/// the previous file had. Each of them ends unless the plan has it.
 pub fn admit(
     cx: &Context,
     plan: &mut Plan,
     existing: &Existing,
     project: Option<&ProjectSpec>,
-    is_added: &dyn Fn(&RouteKey) -> bool,
+    earlier: &BTreeSet<RouteKey>,
 ) -> Result<(), ApiError> {
     let changes_rules = plan.services.iter().any(|new| {
         let old = existing.services.get(&new.name);
@@ -46,9 +46,10 @@ pub fn admit(
         |route: &&RouteSpec| !inherits(&route.key) && keys.contains(&route.key.to_string());
     let urls = BTreeSet::from_iter(routes.values().filter(is_in_file).map(|own| url(&own.key)));
     let (replaced, kept): (Vec<_>, Vec<_>) = routes.values().partition(|route| {
-        let fits = deployed.get(&route.service).is_none_or(|(_, rules)| rules.fits(&route.key));
-        let stays = fits || (!needs_rule(&route.key) && is_added(&route.key));
-        !is_in_file(route) && (!stays || urls.contains(&url(&route.key)))
+        // A member that leaves its set takes its routes along.
+        let is_surplus = plan.surplus.iter().any(|member| member.id == route.service);
+        let ends = earlier.contains(&route.key) && !is_surplus;
+        !is_in_file(route) && (ends || urls.contains(&url(&route.key)))
     });
 
     let view = cx.map_view();
@@ -64,6 +65,7 @@ pub fn admit(
         }
         check(&before, &after, route)?;
     }
+    let in_force = after.in_force();
     for (service, rules) in deployed.values() {
         check_forward_auth(cx, &after, rules)?;
         let is_unfit = |own: &&&RouteSpec| own.service == service.id && !rules.fits(&own.key);
@@ -72,9 +74,13 @@ pub fn admit(
                 format!("nodes of release 0.4 do not serve {} until they are upgraded", route.key)
             }));
         }
-        let open = kept.iter().copied().filter(|route| !inherits(&route.key));
-        let open = Vec::from_iter(open);
-        plan.shortfalls.extend(bypasses(service, rules, &open, project, &cx.http_ports()));
+        if let Some(first) = after.restrictions(service.id, &in_force).into_keys().next() {
+            plan.shortfalls.extend(port_bypasses(service, first, project, &cx.http_ports()));
+        }
+    }
+    if capabilities::require(cx, Capability::Keeping).is_err() {
+        let name = project.map(|project| &project.name);
+        plan.shortfalls.extend(open_on_earlier_nodes(&after, &in_force, name));
     }
     // An added route that the file takes over keeps its name.
     let replaced =
@@ -85,6 +91,22 @@ pub fn admit(
         change: ChangeKind::Removed,
     }));
     Ok(())
+}
+
+/// A warning for each route of a project that inherits a restriction, which release 0.5 does not know.
+fn open_on_earlier_nodes(
+    sites: &Sites<'_>,
+    in_force: &InForce<'_>,
+    project: Option<&Name>,
+) -> Vec<String> {
+    let inheriting = in_force.0.iter().filter(|(_, target)| {
+        target.inherited == Some(Inherited::FromAbove)
+            && sites.project_of(target.service) == project
+    });
+    let warning = |address: &Address<'_>| {
+        format!("nodes of release 0.5 serve {address} without the restrictions that it inherits")
+    };
+    inheriting.map(|(address, _)| warning(address)).collect()
 }
 
 /// The names of the records of this kind that a plan deploys, changed or not.
@@ -124,15 +146,25 @@ pub fn review_standalone(view: &MapView, plan: &Plan, existing: &Existing) -> Re
     let names = named(plan, ChangedRecord::Service);
     let services = existing.services.values().chain(&plan.services);
     let services = Vec::from_iter(services.filter(|own| names.contains(own.name.as_str())));
-    let urls = named(plan, ChangedRecord::Route);
+    let keys = named(plan, ChangedRecord::Route);
+    let removed = Vec::from_iter(replaced(plan, existing));
+    let is_deployed = |route: &&RouteSpec| services.iter().any(|own| own.id == route.service);
+    let staying = existing.routes.values().filter(|route| !removed.contains(route));
+    let from_file = BTreeMap::from_iter(
+        staying
+            .chain(&plan.routes)
+            .filter(is_deployed)
+            .map(|route| (url(&route.key), keys.contains(&route.key.to_string()))),
+    );
     let authority = Authority::Deployment {
         services: services.iter().map(|own| own.name.clone()).collect(),
-        urls: urls.iter().map(|name| name.trim_end_matches('/').to_owned()).collect(),
+        urls: keys.iter().map(|name| name.trim_end_matches('/').to_owned()).collect(),
     };
     let change = RouteChange {
         services,
         written: plan.routes.iter().collect(),
-        removed: replaced(plan, existing).collect(),
+        removed,
+        from_file,
         ..RouteChange::new(authority)
     };
     change.review(view)
@@ -185,19 +217,14 @@ pub(crate) fn check(
     }
 }
 
-/// A warning for each way into a service that avoids the restrictions of its routes.
-fn bypasses(
+/// A warning for each port of a service that avoids the restrictions of its routes, of which `first` is one.
+fn port_bypasses(
     service: &ServiceSpec,
-    rules: &Rules,
-    routes: &[&RouteSpec],
+    first: Address<'_>,
     project: Option<&ProjectSpec>,
     http_ports: &[u16],
 ) -> Vec<String> {
-    let own = || routes.iter().filter(|route| route.service == service.id);
-    let Some(first) = rules.restricted().next() else { return Vec::new() };
-    let warning = |way: &str, restricted: Address<'_>| {
-        format!("{way} reaches service {} without the access rules of {restricted}", service.name)
-    };
+    let warning = |way: &str| bypass_warning(way, &service.name, first);
     let mut warnings = Vec::new();
     let endpoints = project.and_then(|project| {
         project.endpoints.get(project.services.iter().find(|(_, name)| **name == service.name)?.0)
@@ -206,7 +233,7 @@ fn bypasses(
     for port in ports.filter(|port| port.transport == Transport::Tcp) {
         let closed =
             format!("service {} has access rules, so {port} serves only its routes", service.name);
-        let open = warning(&format!("the published port {port}"), first);
+        let open = warning(&format!("the published port {port}"));
         warnings.push(if port.ports().all(|number| http_ports.contains(&number)) {
             closed
         } else if port.ports().contains(&443) {
@@ -216,21 +243,7 @@ fn bypasses(
         });
     }
     if service.options().network_mode == Some(NetworkMode::Host) {
-        warnings.push(warning("the host's network", first));
-    }
-    for route in own() {
-        let rule = rules.get(&route.key).cloned().unwrap_or_default();
-        let exposed = rules.restricted().find(|restricted| {
-            let Some(open) = Address::of(&route.key) else { return true };
-            let exposes = |other| rule.exposes(open.path, other, restricted.path);
-            let is_same_path =
-                |other: Address<'_>| other == Address { path: restricted.path, ..open };
-            open.host != restricted.host
-                && rules.0.get(&restricted.to_string()).is_some_and(exposes)
-                && !rules.restricted().any(is_same_path)
-        });
-        let way = format!("the route {}", url(&route.key));
-        warnings.extend(exposed.map(|restricted| warning(&way, restricted)));
+        warnings.push(warning("the host's network"));
     }
     warnings
 }

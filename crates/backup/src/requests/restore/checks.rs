@@ -84,6 +84,10 @@ pub(super) fn make_plan(cx: &ReleaseContext, task: &Task) -> Result<Plan, ApiErr
     plan.records.route_rules.retain(|url, stored| {
         is_new(stored) && !taken.contains(url) && !current.route_rules.contains_key(url)
     });
+    let returning = plan.records.routes.iter().map(|route| url(&route.key));
+    let returning = BTreeSet::from_iter(returning.filter(|url| !taken.contains(url)));
+    plan.records.route_origins = saved.route_origins.clone();
+    plan.records.route_origins.retain(|url, _| returning.contains(url));
     if let Some(range) =
         saved.network_range.as_ref().filter(|_| saved.network_range != current.network_range)
     {

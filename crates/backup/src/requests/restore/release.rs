@@ -15,9 +15,10 @@ use flocker_gossip::model::{
     RevisionSnapshot, RouteSpec, SecretName, SecretSpec, ServiceProgress, Update,
 };
 use flocker_protocol::backup::Action;
-use flocker_records::annotations::{BACKUP_RESTORE, ROUTE_RULE};
+use flocker_records::annotations::{BACKUP_RESTORE, ROUTE_FROM_FILE, ROUTE_RULE};
 use flocker_records::restores;
 use flocker_records::route_changes::{Authority, RouteChange};
+use flocker_records::view::is_from_file;
 use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::{late_members, projects, replacement, secret_updates};
 use flocker_releases_core::definitions::Service;
@@ -38,7 +39,9 @@ pub(super) async fn write(
     let view = cx.map_view();
     plan.volumes.iter().try_for_each(|volume| data::create_volume(cx, volume))?;
     let rules = plan.records.route_rules.iter().map(|(url, stored)| ROUTE_RULE.set(url, stored));
-    edits::store(cx, rules.collect()).await?;
+    let origins = plan.records.route_origins.iter();
+    let origins = origins.map(|(url, is_from_file)| ROUTE_FROM_FILE.set(url, is_from_file));
+    edits::store(cx, rules.chain(origins).collect()).await?;
     for project in &plan.records.projects {
         if view.project(&project.spec.name).is_none() {
             // This claims its names.
@@ -163,7 +166,15 @@ async fn write_unowned(cx: &Arc<Context>, records: &Definitions) -> Result<Vec<S
         .filter_map(|new| Some((&view.service(&new.spec.id)?.spec, &new.spec)))
         .collect();
     secret_updates::prepare(cx, sealed, existing).await.write(cx)?;
+    // The routes of the backup's file replace those of the present one.
+    let ended = Vec::from_iter(view.routes().map(|route| &route.spec).filter(|old| {
+        is_from_file(&view, &old.key) == Some(true)
+            && services.iter().any(|service| service.spec.id == old.service)
+            && routes.iter().all(|new| new.key != old.key)
+    }));
+    let removals = Vec::from_iter(ended.iter().map(|old| Edit::DeleteRoute(old.key.clone())));
     let change = RouteChange {
+        removed: ended,
         services: services.iter().map(|service| &service.spec).collect(),
         written: routes.iter().collect(),
         ..RouteChange::new(Authority::GoingBack)
@@ -188,6 +199,7 @@ async fn write_unowned(cx: &Arc<Context>, records: &Definitions) -> Result<Vec<S
         };
         edits.push(Edit::PutProgress(Box::new(progress)));
     }
+    edits.extend(removals);
     edits.extend(routes.into_iter().map(Edit::PutRoute));
     cx.map.edit_annotated(&edits, &[]).map_err(|error| of_map(&error))?;
     Ok(warnings)

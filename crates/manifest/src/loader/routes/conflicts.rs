@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Route;
 use crate::error::Problem;
-use crate::route::rules::Address;
+use crate::route::rules::{Address, Rule};
 
 /// Browsers give up after this many.
 const MAX_REDIRECTS: usize = 20;
@@ -28,6 +28,7 @@ pub(super) fn check(routes: &[Route]) -> Result<(), Problem> {
 
 fn conflict(hosts: &Hosts<'_>, own: Address<'_>, route: &Route) -> Option<(String, &'static str)> {
     let Route { draft, rule, .. } = route;
+    let inheriting = in_effect(hosts, own);
     if own.is_tls && draft.certificate.is_none() && (rule.reads_requests() || !own.path.is_empty())
     {
         return Some((
@@ -42,7 +43,8 @@ fn conflict(hosts: &Hosts<'_>, own: Address<'_>, route: &Route) -> Option<(Strin
         }
         if other.draft.service == draft.service
             && (rule.strip_prefix || other.rule.strip_prefix)
-            && other.rule.exposes(address.path, rule, own.path)
+            && rule.restricts()
+            && in_effect(hosts, *address).exposes(address.path, &inheriting, own.path)
         {
             let what = format!("with 'strip-prefix', {address} opens what {own} restricts");
             return Some((what, "restrict both routes alike, or remove 'strip-prefix'"));
@@ -50,10 +52,11 @@ fn conflict(hosts: &Hosts<'_>, own: Address<'_>, route: &Route) -> Option<(Strin
     }
     if let Some((address, other)) = lookup(hosts, Address { is_tls: !own.is_tls, ..own })
         && other.draft.service == draft.service
-        && ((rule.restricts() && other.rule.is_open())
-            || (rule.is_open() && other.rule.restricts()))
+        && let theirs = in_effect(hosts, address)
+        && ((rule.restricts() && theirs.is_open())
+            || (inheriting.is_open() && other.rule.restricts()))
     {
-        let (open, restricted) = if rule.is_open() { (own, address) } else { (address, own) };
+        let (open, restricted) = if inheriting.is_open() { (own, address) } else { (address, own) };
         let what = format!("{open} opens what {restricted} restricts");
         return Some((what, "restrict both schemes, or redirect http:// to https://"));
     }
@@ -61,6 +64,14 @@ fn conflict(hosts: &Hosts<'_>, own: Address<'_>, route: &Route) -> Option<(Strin
         let hint = "give the target its own route; automatic HTTPS redirects to https:// by itself";
         (format!("the redirect of {own} leads into a loop"), hint)
     })
+}
+
+/// The rule of a route, with what it inherits from the shorter paths of its host in this file.
+fn in_effect(hosts: &Hosts<'_>, address: Address<'_>) -> Rule {
+    let routes = hosts.get(address.host).into_iter().flatten();
+    let mut covering = Vec::from_iter(routes.filter(|(own, _)| own.covers(&address)));
+    covering.sort_by_key(|(own, _)| own.path.len());
+    covering.iter().fold(Rule::default(), |above, (_, route)| route.rule.below(&above))
 }
 
 /// The route with the longest matching path.

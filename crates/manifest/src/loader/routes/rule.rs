@@ -1,5 +1,6 @@
 //! Reads the long form of a route. A restriction that is written is never dropped in silence.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use flocker_model::{RouteKey, SecretName};
@@ -9,7 +10,7 @@ use crate::keys::{FORWARD_AUTH, ROUTE};
 use crate::loader::diagnostics::Log;
 use crate::loader::name_of;
 use crate::loader::section::{self, Section};
-use crate::route::rules::{Address, ForwardAuth, Redirect, Rule};
+use crate::route::rules::{Address, ForwardAuth, Redirect, Restriction, Rule};
 use crate::yaml::Node;
 use crate::{read, route};
 
@@ -46,6 +47,7 @@ pub(super) fn read(item: Node, path: &str, log: &mut Log) -> Option<(RouteKey, R
         log.refuse(line, path, "'url' is missing", "add one such as 'url: http://example.com/api'");
     }
     let key = fields.value("url", log, route::read);
+    let lifts = lifts(&mut fields);
     let rule = Rule {
         strip_prefix: fields.flag("strip-prefix", log).unwrap_or(false),
         redirect: redirect(&mut fields, log),
@@ -54,6 +56,7 @@ pub(super) fn read(item: Node, path: &str, log: &mut Log) -> Option<(RouteKey, R
         trusted_proxies: fields.value("trusted-proxies", log, networks).unwrap_or_default(),
         share_with: fields.value("share-with", log, projects).unwrap_or_default(),
         forward_auth: forward_auth(&mut fields, log),
+        lifts,
     };
     fields.finish_own(&ROUTE, log);
     let key = key?;
@@ -61,6 +64,19 @@ pub(super) fn read(item: Node, path: &str, log: &mut Log) -> Option<(RouteKey, R
         log.refuse(line, path, what, hint);
     }
     (log.errors() == errors).then_some((key, rule))
+}
+
+/// Takes out the restrictions that are set to `false`. Other Booleans, such as `off`, can be names.
+fn lifts(fields: &mut Section) -> BTreeSet<Restriction> {
+    let mut lifts = BTreeSet::new();
+    for restriction in Restriction::ALL {
+        let value = fields.peek(restriction.key()).and_then(Node::as_str);
+        if value.is_some_and(|text| text.eq_ignore_ascii_case("false")) {
+            fields.take(restriction.key());
+            lifts.insert(restriction);
+        }
+    }
+    lifts
 }
 
 fn contradiction(key: &RouteKey, rule: &Rule) -> Option<(&'static str, &'static str)> {

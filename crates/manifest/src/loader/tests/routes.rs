@@ -30,6 +30,20 @@ fn every_route_on_a_restricted_host_depends_on_the_label() {
 }
 
 #[test]
+fn false_is_stored_in_a_form_that_release_0_5_reads() {
+    let routes = "{url: http://a/b, basic-auth: false, allow: 10.0.0.1, forward-auth: 'false'}";
+    let project = with_routes(routes).unwrap().0;
+    let options = service(&project, "web").engine.options().clone();
+    let stored = concat!(
+        r#"{"http://a/b":{"allow":["10.0.0.1/32"]},"#,
+        r#""http://a/b basic-auth":{},"http://a/b forward-auth":{}}"#
+    );
+    assert_eq!(options.label(Rules::LABEL), Some(stored));
+    let rules = Vec::from_iter(Rules::of(&options).0.values().map(ToString::to_string));
+    assert_eq!(rules, ["allow 10.0.0.1/32; basic-auth false; forward-auth false"]);
+}
+
+#[test]
 fn mistakes_and_contradictions_are_named_without_passwords() {
     for (routes, expected) in [
         ("'http://a/api/*'", "remove the '*'"),
@@ -43,6 +57,12 @@ fn mistakes_and_contradictions_are_named_without_passwords() {
         ("{url: http://a, basic_auth: users}", "basic-auth"),
         ("{url: http://a, basic-auth: }", "is empty"),
         ("{url: http://a, allow: []}", "is empty"),
+        ("{url: http://a, allow: true}", "not an address"),
+        ("{url: 'tcp://:5', allow: false}", "only http://"),
+        (
+            "{url: http://a, basic-auth: users}, {url: http://a/b, strip-prefix: true, basic-auth: false}",
+            "opens what",
+        ),
         ("{url: http://a, allow: [' ']}", "is empty"),
         ("{url: http://a, allow: 10.0.0.1/8}", "one address or"),
         ("{url: http://a, allow: 10.0.0.0/33}", "prefix length"),
@@ -86,7 +106,9 @@ fn mistakes_and_contradictions_are_named_without_passwords() {
 #[test]
 fn exceptions_and_redirects_that_end_are_no_contradictions() {
     for routes in [
-        "{url: http://a, basic-auth: users}, http://a/health",
+        "{url: http://a, basic-auth: users}, {url: http://a/health, basic-auth: false}",
+        "{url: http://a, basic-auth: users}, {url: http://a/api, strip-prefix: true}",
+        "{url: http://tls, basic-auth: users}, {url: https://tls, basic-auth: users}, http://tls/a",
         "{url: http://a, redirect: /app}, http://a/app",
         "{url: http://tls, redirect: https://tls}, {url: https://tls, basic-auth: users}",
         "'https://*.a'",
@@ -101,6 +123,7 @@ fn an_override_adds_to_a_route_and_lifts_nothing_by_omission() {
     for (base, over, expected) in [
         ("http://a", password, "basic-auth users"),
         (password, "http://A", "basic-auth users"),
+        (password, "{url: http://a, basic-auth: false}", "basic-auth false"),
         (password, "{url: http://a, allow: 10.0.0.1}", "basic-auth users; allow 10.0.0.1/32"),
         (
             "{url: http://a, allow: [10.0.0.1]}",

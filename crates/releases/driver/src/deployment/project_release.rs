@@ -15,6 +15,7 @@ use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::{check_unlinked, unit};
 use flocker_plan::deploy::{Existing, Plan};
 use flocker_plan::model::Decode as _;
+use flocker_records::view::is_from_file;
 use flocker_releases_core::Cause;
 use flocker_releases_core::definitions::{Secret, Service, owns};
 use flocker_routes::route_rules;
@@ -100,7 +101,9 @@ impl Deployed {
             }
         }
         rules::report(&ruled, &mut reply);
-        reply.changes.extend(removals(&view, &self.orphans));
+        let mut removed = removals(&view, &self.orphans);
+        removed.retain(|change| !reply.changes.contains(change));
+        reply.changes.extend(removed);
         for member in &plan.surplus {
             let volume = member.volume_id().and_then(|id| view.volume(&id));
             reply.warnings.push(shrunk(&member.name, volume.map(|volume| &volume.name)));
@@ -139,6 +142,10 @@ impl Deployed {
             if is_planned(plan, ChangedRecord::Volume, spec.name.as_str()) {
                 wanted.volumes.insert(spec.name.clone(), spec.clone());
             }
+        }
+        // A service that the project adopts brings its routes.
+        for spec in existing.routes.values().filter(|own| !draft.present.has(own.service)) {
+            wanted.add_route(spec.clone(), is_from_file(view, &spec.key).unwrap_or(false));
         }
         for spec in existing.routes.values().chain(&plan.routes).filter(|own| !inherits(&own.key)) {
             if is_planned(plan, ChangedRecord::Route, &spec.key.to_string()) {

@@ -22,8 +22,9 @@ use flocker_records::annotations::BACKUP_POLICY;
 use flocker_records::lifecycle::database;
 use flocker_records::route_changes::{Authority, Reviewed, RouteChange};
 use flocker_records::updates;
+use flocker_records::view::is_from_file;
 use flocker_releases_core::annotations::RELEASE_HELD;
-use flocker_releases_core::definitions::{Definitions, Service, fingerprint};
+use flocker_releases_core::definitions::{Definitions, Route, Service, fingerprint};
 use flocker_releases_core::repetition::{self, Attempt};
 use flocker_releases_core::target::{Target, present};
 use flocker_releases_core::unfinished::{self, Unfinished};
@@ -142,6 +143,7 @@ impl Draft {
         let is_own = |service| present.has(service) || wanted.has(service);
         let own = view.routes().map(|route| &route.spec).filter(|route| is_own(route.service));
         let change = RouteChange {
+            from_file: self.route_origins(view, &authority),
             authority,
             project: Some(&wanted.project),
             services: wanted.specs().collect(),
@@ -154,6 +156,21 @@ impl Draft {
             removed: own.collect(),
         };
         change.review(view)
+    }
+
+    /// Whether each route is the file's, by URL. Release 0.5 also took routes of unknown origin for added ones, so one
+    /// counts as added only if a deployment has left it out of its service, or if it returns with its service.
+    fn route_origins(&self, view: &MapView, authority: &Authority) -> BTreeMap<String, bool> {
+        let is_known = |route: &&Route| {
+            let is_deployed = matches!(authority, Authority::Deployment { services, .. }
+                if services.contains(&route.service));
+            let is_from_backup = self.cause == Cause::Restore
+                && !self.present.routes.contains_key(&route.spec.key.to_string());
+            let returns = view.route(&route.spec.key).is_none() && !is_from_backup;
+            route.is_from_file || is_deployed || returns
+        };
+        let known = self.wanted.active_routes().filter(is_known);
+        known.map(|route| (url(&route.spec.key), route.is_from_file)).collect()
     }
 
     /// Whether it only defines services for `flocker run`, with new volumes and with secrets of their own.
@@ -241,6 +258,10 @@ impl Draft {
         body.replaced.extend(adopted.fingerprints());
         let routes = self.wanted.active_routes().filter_map(|route| view.route(&route.spec.key));
         body.replaced.extend(routes.map(|route| fingerprint(&route.spec)));
+        let adopted = view.routes().filter(|route| {
+            self.wanted.has(route.service) && is_from_file(view, &route.key) == Some(true)
+        });
+        body.replaced.extend(adopted.map(|route| fingerprint(&route.spec)));
         body.has_new_data = self.has_new_data;
         body.changes = summary::summary(&self.present, &self.wanted);
         body

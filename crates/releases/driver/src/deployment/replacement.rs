@@ -16,6 +16,7 @@ use flocker_gossip::model::{ProjectSpec, RouteSpec, SecretSpec, ServiceSpec};
 use flocker_manifest::route::rules::is_extended;
 use flocker_plan::deploy::project::history::History;
 use flocker_protocol::releases::Rollback;
+use flocker_records::view::is_from_file;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Secret, Service};
 use flocker_releases_core::restore_points::{self, RestorePoint};
@@ -49,9 +50,13 @@ impl Restored {
         wanted.history.clone_from(&self.history);
         wanted.services =
             self.services.iter().map(|own| (own.spec.name.clone(), own.clone())).collect();
+        // The routes of the backup's file replace those of the present one.
+        wanted.routes.retain(|_, route| !route.is_from_file);
         for route in &self.routes {
-            let known = wanted.routes.get(&route.key.to_string());
-            wanted.add_route(route.clone(), known.is_some_and(|known| known.is_from_file));
+            let known = draft.present.routes.get(&route.key.to_string());
+            let origin =
+                known.map(|own| own.is_from_file).or_else(|| is_from_file(view, &route.key));
+            wanted.add_route(route.clone(), origin.unwrap_or(false));
         }
         for secret in &self.secrets {
             wanted.secrets.insert(secret.name.clone(), Secret::of(view, secret));

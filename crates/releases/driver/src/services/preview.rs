@@ -1,6 +1,6 @@
 //! What a deployment would write, and how that differs from what exists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::colocation::Deploying;
@@ -12,10 +12,13 @@ use flocker_api::{
     ApiError, Change, ChangeKind, ChangedRecord, FieldChange, PlanReply, PlannedChange,
 };
 use flocker_base::{Name, StoreId, VolumeId};
-use flocker_gossip::model::{RouteKey, ServiceSpec};
-use flocker_manifest::Deployment;
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::{RouteKey, RouteSpec, ServiceSpec};
+use flocker_manifest::route::rules::has_own_rule;
+use flocker_manifest::{Deployment, route};
+use flocker_plan::deploy::project::unit;
 use flocker_plan::deploy::{self, Existing, Plan};
-use flocker_records::view::networks_of;
+use flocker_records::view::{is_from_file, networks_of};
 use flocker_releases_core::spec_diff::{changes, of_links, of_route, of_service, of_volume};
 use flocker_releases_core::target::present;
 use flocker_routes::route_rules;
@@ -43,9 +46,16 @@ pub fn plan_records(
     let older = view.nodes().find(|node| !node.removed && lacks(cx, node.store, Capability::Pairs));
     let dropped = older.map(|node| deploy::project::drop_roles(&mut deployment, &node.name));
     let taken = deploy::naming::drop_taken(&mut deployment, &existing);
+    let earlier = earlier_routes(&view, &deployment, &existing, project);
+    // A route that ends leaves its port to another protocol.
+    let mut remaining = existing.clone();
+    remaining.routes.retain(|key, _| {
+        let wanted = deployment.routes.iter().map(|draft| &draft.key);
+        !earlier.contains(key) || route::contested(key, wanted).is_none()
+    });
     let plan_of = |deployment: &Deployment| {
         let placer = rules::placer(cx, deployment, rules, project.as_slice())?;
-        deploy::plan_with(deployment, &existing, placer, now, || cx.random10())
+        deploy::plan_with(deployment, &remaining, placer, now, || cx.random10())
     };
     let mut plan = plan_of(&deployment)?;
     let is_new = |old: &ServiceSpec, name: &str| networks_of(&view).lacks_alias(old.id, name);
@@ -60,17 +70,40 @@ pub fn plan_records(
         plan.drop_baselines(&existing, &old.name);
     }
     let record = project.map(|(record, _)| record);
-    // Only a project knows which of its routes an operator has added.
-    let known = record.map(|record| present(&view, &record.name).routes).unwrap_or_default();
-    let is_added =
-        |key: &RouteKey| known.get(&key.to_string()).is_some_and(|own| !own.is_from_file);
-    route_rules::admit(cx, &mut plan, &existing, record, &is_added)?;
+    route_rules::admit(cx, &mut plan, &existing, record, &earlier)?;
     if project.is_none() {
         let warnings = route_rules::review_standalone(&view, &plan, &existing).warnings;
         plan.shortfalls.extend(warnings);
     }
     plan.shortfalls.extend(slow_starts(cx, &deployment, &plan, &existing));
     Ok((plan, existing))
+}
+
+/// The routes that earlier files gave to the services of a deployment, or to services that its file no longer has.
+fn earlier_routes(
+    view: &MapView,
+    deployment: &Deployment,
+    existing: &Existing,
+    project: Option<Deploying<'_>>,
+) -> BTreeSet<RouteKey> {
+    let mut units = BTreeSet::from_iter(deployment.services.iter().map(|own| &own.name));
+    // `flocker run` decides nothing about other services.
+    let is_run = deployment.services.iter().any(|own| own.engine.options().setup().on_demand);
+    if let Some((record, history)) = project.filter(|_| !is_run) {
+        let orphans =
+            record.services.iter().filter(|(key, _)| !history.services.contains_key(*key));
+        units.extend(orphans.map(|(_, name)| name));
+    }
+    let services = existing.services.values().filter(|service| units.contains(unit(service)));
+    let services = BTreeSet::from_iter(services.map(|service| service.id));
+    let known = project.map(|(record, _)| present(view, &record.name).routes).unwrap_or_default();
+    let is_earlier = |route: &&RouteSpec| {
+        let released = known.get(&route.key.to_string()).is_some_and(|own| own.is_from_file);
+        let is_of_file =
+            has_own_rule(&route.key) || is_from_file(view, &route.key).unwrap_or(released);
+        is_of_file && services.contains(&route.service)
+    };
+    existing.routes.values().filter(is_earlier).map(|route| route.key.clone()).collect()
 }
 
 /// Warns of the services that the plan restarts, and whose requests are likely to fail meanwhile.
@@ -188,7 +221,6 @@ const fn kind(record: ChangedRecord) -> u8 {
 #[cfg(test)]
 mod tests {
     use flocker_base::ServiceId;
-    use flocker_gossip::model::RouteSpec;
 
     use super::*;
     use crate::services::tests::web;

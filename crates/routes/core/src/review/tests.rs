@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flocker_base::ServiceId;
+use flocker_manifest::route::rules::Restriction;
 use flocker_manifest::route::{self, rules};
 use flocker_model::{
     ContainerSpec, EngineKind, ProjectSpec, RouteKey, RouteSpec, SecretName, ServiceSpec,
@@ -10,13 +11,15 @@ use flocker_model::{
 
 use super::*;
 
-/// Routes as `SERVICE URL [password|share|added]`, separated by commas. The service `blog` is another project's.
+/// Routes as `SERVICE URL [password|false|share|added|early]`, separated by commas. The service `blog` is another project's.
 #[derive(Default)]
 struct Cluster {
     routes: Vec<RouteSpec>,
     services: Vec<ServiceSpec>,
     projects: Vec<ProjectSpec>,
     stored: StoredRules,
+    /// The URLs that a command has added before their service had a restriction.
+    early: BTreeSet<String>,
 }
 
 fn name(text: &str) -> Name {
@@ -53,6 +56,8 @@ impl Cluster {
                 match words.get(2).copied() {
                     Some("password") => rule.basic_auth = SecretName::new("staff").ok(),
                     Some("share") => rule.share_with = vec![name("blog")],
+                    Some("false") => rule.lifts = BTreeSet::from([Restriction::BasicAuth]),
+                    Some("early") => cluster.early.extend([words[1].to_owned()]),
                     Some("added") => key = rules::inheriting(&key),
                     _ => {}
                 }
@@ -82,6 +87,7 @@ impl Cluster {
     fn sites(&self) -> Sites<'_> {
         Sites::new(&mut self.routes.iter(), &mut self.services.iter(), &mut self.projects.iter())
             .with_stored(self.stored.clone())
+            .with_added(&self.early)
     }
 
     fn change(&mut self, text: &str, authority: &Authority) -> String {
@@ -144,7 +150,7 @@ fn going_back_after_down_keeps_each_restriction() {
 
 #[test]
 fn an_open_path_of_a_restricted_host_returns_open() {
-    let routes = "web http://a.x password, web http://a.x/health";
+    let routes = "web http://a.x password, web http://a.x/health false";
     let mut cluster = Cluster::of(routes);
     cluster.change("", &Authority::Removal);
     assert_eq!(cluster.change(routes, &Authority::GoingBack), "");
@@ -175,9 +181,18 @@ fn a_deployment_says_what_it_opens_and_which_host_it_drops() {
         ),
         ("web http://a.x/admin password", "a.x is no longer served"),
         (
-            "web http://a.x, web http://a.x/admin password, web http://a.x/admin/log",
+            "web http://a.x, web http://a.x/admin password, web http://a.x/admin/log false",
             "http://a.x/admin/log is no longer restricted: every client reaches service web there",
         ),
+        (
+            "web http://a.x, web http://a.x/admin password, web http://b.x",
+            "the route http://b.x reaches service web without the access rules of http://a.x/admin",
+        ),
+        (
+            "web http://a.x, web http://a.x/admin password, web http://b.x/admin/log",
+            "the route http://b.x/admin/log reaches service web without the access rules of http://a.x/admin",
+        ),
+        ("web http://a.x, web http://a.x/admin password, web http://b.x/public", ""),
     ] {
         let mut cluster = Cluster::default();
         assert_eq!(cluster.deploy(SITE), "");
@@ -189,6 +204,11 @@ fn a_deployment_says_what_it_opens_and_which_host_it_drops() {
 fn an_added_route_has_the_restrictions_of_its_service() {
     for (routes, url, expected) in [
         ("web http://b.x added", "http://b.x/page", "web"),
+        ("web http://b.x early", "http://b.x/page", "web"),
+        ("web http://b.x early", "http://b.x/admin", "password"),
+        ("web http://b.x early, blog http://b.x/admin/log", "http://b.x/admin/log", "password"),
+        ("admin http://a.x/admin/log, admin http://b.x early", "http://b.x/admin/log", "password"),
+        ("admin http://a.x/admin/log, admin http://b.x early", "http://b.x/page", "admin"),
         ("web http://b.x added", "http://b.x/admin", "password"),
         ("web http://b.x/admin/log added", "http://b.x/admin/log", "password"),
         ("web http://b.x added, blog http://b.x/admin", "http://b.x/admin", "blog"),
@@ -200,6 +220,38 @@ fn an_added_route_has_the_restrictions_of_its_service() {
         let cluster = Cluster::of(&format!("web http://a.x/admin password, {routes}"));
         assert_eq!(cluster.access(url), expected, "{routes}: {url}");
     }
+}
+
+#[test]
+fn a_restriction_covers_everything_below_it() {
+    for (routes, url, expected) in [
+        ("web http://a.x password, admin http://a.x/api", "http://a.x/api/users", "password"),
+        ("web http://a.x password, admin http://a.x/api false", "http://a.x/api", "admin"),
+        (
+            "web http://a.x password, admin http://a.x/api false, web http://a.x/api/v2",
+            "http://a.x/api/v2",
+            "web",
+        ),
+        ("web http://a.x/ad password, admin http://a.x/admin", "http://a.x/admin", "admin"),
+        ("web http://a.x password, blog http://a.x/blog", "http://a.x/blog", "password"),
+        ("web http://a.x password, blog http://a.x/blog false", "http://a.x/blog", "blog"),
+        ("web http://*.x password, admin http://a.x", "http://a.x", "password"),
+        ("web http://*.x password, admin http://a.x/api", "http://a.x/api", "password"),
+        ("web http://*.x password, admin http://a.b.x", "http://a.b.x", "admin"),
+        ("web https://a.x password, admin http://a.x/api", "http://a.x/api", "password"),
+    ] {
+        assert_eq!(Cluster::of(routes).access(url), expected, "{routes}");
+    }
+}
+
+#[test]
+fn a_route_below_a_closed_path_inherits_its_restriction() {
+    let mut cluster = Cluster::default();
+    cluster.deploy("admin http://a.x/admin password");
+    let warnings = cluster.deploy("web http://a.x, web http://a.x/admin/log");
+    assert!(warnings.contains("http://a.x/admin/log inherits the restrictions"), "{warnings}");
+    assert_eq!(cluster.access("http://a.x/admin"), "NoService");
+    assert_eq!(cluster.access("http://a.x/admin/log"), "password");
 }
 
 #[test]
@@ -230,7 +282,11 @@ fn an_added_route_has_a_restriction_that_is_only_stored() {
 fn a_deployment_names_what_it_opens_under_another_scheme_or_below_a_closed_path() {
     for (last, next, url) in [
         ("web https://a.x password", "web http://a.x", "http://a.x"),
-        ("admin http://a.x/admin password", "web http://a.x/admin/log", "http://a.x/admin/log"),
+        (
+            "admin http://a.x/admin password",
+            "web http://a.x/admin/log false",
+            "http://a.x/admin/log",
+        ),
     ] {
         let mut cluster = Cluster::default();
         cluster.deploy(last);

@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use flocker_base::ServiceId;
-use flocker_manifest::route::rules::{Address, Rule, inherits, is_extended, needs_rule};
+use flocker_manifest::route::rules::{Address, Rule, is_extended, needs_rule};
 use flocker_model::RouteKey;
 
-use super::{Entry, Sites, StoredRule, excluding, roots};
+use super::{Entry, Sites, StoredRule, StoredRules, excluding, roots};
+use crate::inheritance::{Declared, Hierarchy};
 
 /// Why an address is not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closed {
     NoRule,
+    NoRuleAbove,
     NoRoute,
     NoCertificate,
     /// It is restricted, and its service is gone. This is intended, and no problem.
@@ -24,11 +26,21 @@ impl fmt::Display for Closed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoRule => "its service has no readable rule for it; deploy the project again",
+            Self::NoRuleAbove => "a route above it has no readable rule; deploy that one again",
             Self::NoRoute => "it is restricted, but its route is missing; deploy the project again",
             Self::NoCertificate => "it has no certificate, which the rules of its host need",
             Self::NoService => "it is restricted, and no service is behind it",
         })
     }
+}
+
+/// Where a restriction comes from that is not an address's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Inherited {
+    /// A shorter path, or a wildcard.
+    FromAbove,
+    /// The other routes of its service.
+    FromService,
 }
 
 /// What becomes of the requests for an address.
@@ -37,6 +49,7 @@ pub struct Target {
     /// All zeros for [`Closed::NoService`].
     pub service: ServiceId,
     pub rule: Result<Rule, Closed>,
+    pub inherited: Option<Inherited>,
     /// It is `https://`, and the nodes have no certificate with which to read its requests.
     is_opaque: bool,
 }
@@ -45,6 +58,19 @@ impl Target {
     /// Whether any client reaches the service.
     pub fn is_open(&self) -> bool {
         self.rule.as_ref().is_ok_and(Rule::is_open)
+    }
+
+    /// Whether its restrictions repeat those of another route of its service.
+    pub(super) fn is_copied(&self) -> bool {
+        self.inherited == Some(Inherited::FromService)
+    }
+
+    /// Replaces its rule with one that has inherited restrictions. It is closed if those are unknown.
+    fn inherit(&mut self, rule: Option<Rule>, source: Inherited) {
+        if self.rule.as_ref().is_ok_and(|own| Some(own) != rule.as_ref()) {
+            self.rule = rule.ok_or(Closed::NoRuleAbove);
+            self.inherited.get_or_insert(source);
+        }
     }
 }
 
@@ -129,89 +155,153 @@ impl Sites<'_> {
                 let target = Target {
                     service: spec.service,
                     rule: rule.clone().ok_or(Closed::NoRule),
+                    inherited: None,
                     is_opaque: address.is_tls && spec.certificate.is_none(),
                 };
                 all.0.insert(*address, target);
             }
         }
         for entry in self.entries().filter(|entry| entry.inherits) {
-            let service = self.services.get(&entry.spec.service);
-            Self::inherit(entry, service.into_iter().flat_map(|own| &own.rules.0), &mut all);
+            self.copy_restrictions(entry, self.defined_rules(entry.spec.service), &mut all);
         }
         all
     }
 
     /// Restricts the paths of a route that these rules of its service restrict.
-    fn inherit<'s>(
+    fn copy_restrictions<'s>(
+        &self,
         entry: &'s Entry<'_>,
-        rules: impl Iterator<Item = (&'s String, &'s Rule)>,
+        rules: impl Iterator<Item = (Address<'s>, Rule)>,
         all: &mut InForce<'s>,
     ) {
         let Some(target) = all.0.get(&entry.address).filter(|own| own.rule.is_ok()).cloned() else {
             return;
         };
-        let rules = rules.filter(|(_, rule)| rule.restricts() && rule.redirect.is_none());
         let mut sources =
-            Vec::from_iter(rules.filter_map(|(url, rule)| Some((Address::of_url(url)?, rule))));
-        // A route that is older than its service's restrictions gets only those of its own host.
-        let is_on_host = |(source, _): &(Address<'_>, _)| source.host == entry.address.host;
-        if !inherits(&entry.spec.key) && sources.iter().any(is_on_host) {
+            Vec::from_iter(rules.filter(|(_, rule)| rule.restricts() && rule.redirect.is_none()));
+        // A route of unknown origin may be a second host of the file, so it gets only those of its own host.
+        let is_on_host = |(source, _): &(Address<'_>, Rule)| source.host == entry.address.host;
+        if !entry.is_added && sources.iter().any(is_on_host) {
             sources.retain(is_on_host);
         }
-        // By the path that the service sees. Longer paths come later, and replace shorter ones.
+        // By the path that the service sees.
         let mut by_path = BTreeMap::new();
         for (source, rule) in sources {
             by_path.entry(if rule.strip_prefix { "" } else { source.path }).or_insert(rule);
         }
-        for (path, rule) in by_path {
+        // Longer paths come first, and shorter ones add only what those lack.
+        for (path, rule) in by_path.into_iter().rev() {
             let restricted = Address { path, ..entry.address };
-            let rule = Ok(Rule::default().restricted_like(rule));
-            if restricted.covers(&entry.address) {
-                all.0.insert(entry.address, Target { rule, ..target.clone() });
-            } else if entry.address.covers(&restricted)
+            let is_served_by_entry = entry.address.covers(&restricted)
                 && all.find(restricted).is_some_and(|(_, own)| own.service == target.service)
-            {
-                all.0.entry(restricted).or_insert_with(|| Target { rule, ..target.clone() });
-            }
+                && self.on(restricted.host).iter().all(|other| other.address != restricted);
+            let address = if restricted.covers(&entry.address) {
+                entry.address
+            } else if is_served_by_entry {
+                restricted
+            } else {
+                continue;
+            };
+            let open = Target { rule: Ok(Rule::default()), ..target.clone() };
+            let own = all.0.entry(address).or_insert(open);
+            let copy = Rule::default().restricted_like(&rule);
+            let combined = own.rule.as_ref().ok().map(|old| old.below(&copy));
+            own.inherit(combined, Inherited::FromService);
         }
     }
 
     /// The routes in force.
     pub fn in_force(&self) -> InForce<'_> {
+        self.in_force_with(&self.stored)
+    }
+
+    fn in_force_with<'s>(&'s self, stored: &'s StoredRules) -> InForce<'s> {
         let mut all = self.declared();
-        for entry in self.entries().filter(|entry| inherits(&entry.spec.key)) {
-            if all.0.get(&entry.address).is_some_and(Target::is_open) {
-                let elsewhere = self.stored_for(entry.spec.service).filter(|(url, _)| {
-                    Address::of_url(url).is_some_and(|own| own.host != entry.address.host)
-                });
-                Self::inherit(entry, elsewhere, &mut all);
+        self.apply_stored(stored, &mut all);
+        for (id, service) in &self.services {
+            for address in service.rules.restricted() {
+                if !all.0.contains_key(&address) && self.fallback(address, *id).is_some() {
+                    let rule = Err(Closed::NoRoute);
+                    let target = Target { service: *id, rule, inherited: None, is_opaque: false };
+                    all.0.insert(address, target);
+                }
             }
         }
-        for (url, stored) in self.stored.iter().filter(|(_, stored)| stored.rule.restricts()) {
+        self.restrict_added(stored, &mut all);
+        let hierarchy = self.hierarchy(stored, &all);
+        for (address, target) in &mut all.0 {
+            target.inherit(hierarchy.in_effect(*address), Inherited::FromAbove);
+        }
+        all.close_opaque();
+        all
+    }
+
+    /// Gives the added routes what their services have beyond their definitions: stored and inherited restrictions.
+    fn restrict_added<'s>(&'s self, stored: &'s StoredRules, all: &mut InForce<'s>) {
+        let hierarchy = self.hierarchy(stored, all);
+        for entry in self.entries().filter(|entry| entry.is_added) {
+            let service = entry.spec.service;
+            let outlived = stored.iter().filter(|(_, own)| self.is_stored_for(own, service));
+            let outlived = outlived
+                .filter_map(|(url, own)| Some((Address::of_url(url)?, own.rule.clone())))
+                .filter(|(address, _)| address.host != entry.address.host);
+            let of_file = self.entries().filter(|own| own.spec.service == service && !own.is_added);
+            let in_effect =
+                of_file.filter_map(|own| Some((own.address, hierarchy.in_effect(own.address)?)));
+            let rules = BTreeMap::from_iter(outlived.chain(in_effect));
+            self.copy_restrictions(entry, rules.into_iter(), all);
+        }
+    }
+
+    /// What each address says for itself. A closed one has its last known rule.
+    fn hierarchy<'s>(&'s self, stored: &'s StoredRules, all: &InForce<'s>) -> Hierarchy<'s> {
+        let mut declared = BTreeMap::new();
+        for (url, own) in stored.iter().filter(|(_, own)| own.rule.restricts()) {
+            let last = Declared {
+                service: Some(&own.service),
+                project: own.project.as_ref(),
+                rule: Some(own.rule.clone()),
+            };
+            declared.extend(Address::of_url(url).map(|address| (address, last)));
+        }
+        for (address, target) in &all.0 {
+            let rule = match &target.rule {
+                Ok(rule) => Some(rule.clone()),
+                Err(_) if declared.contains_key(address) => continue,
+                // It repeats the stored restriction of the other scheme.
+                Err(Closed::NoService) => {
+                    let other = Address { is_tls: !address.is_tls, ..*address };
+                    stored.get(&other.to_string()).map(|own| own.rule.clone())
+                }
+                Err(_) => {
+                    let mut defined = self.defined_rules(target.service);
+                    defined.find(|(own, _)| own == address).map(|(_, rule)| rule)
+                }
+            };
+            let service = self.name_of(target.service);
+            let project = self.project_of(target.service);
+            declared.insert(*address, Declared { service, project, rule });
+        }
+        Hierarchy(declared)
+    }
+
+    /// Applies the restrictions that have outlived their routes.
+    fn apply_stored<'s>(&self, rules: &'s StoredRules, all: &mut InForce<'s>) {
+        for (url, stored) in rules.iter().filter(|(_, stored)| stored.rule.restricts()) {
             let Some(address) = Address::of_url(url) else { continue };
             // While the address has its own restriction, its deployment has decided about the other scheme.
             let other = Address { is_tls: !address.is_tls, ..address };
             let is_own =
                 |target: &Target| self.project_of(target.service) == stored.project.as_ref();
             let is_decided = all.0.get(&address).is_some_and(|own| !own.is_open())
-                || self.stored.get(&other.to_string()).is_some_and(|own| own.rule.is_open());
+                || rules.get(&other.to_string()).is_some_and(|own| own.rule.is_open());
             if !is_decided
                 && all.find(other).is_some_and(|(_, target)| target.is_open() && is_own(target))
             {
-                self.keep_restricted(other, stored, &mut all);
+                self.keep_restricted(other, stored, all);
             }
-            self.keep_restricted(address, stored, &mut all);
+            self.keep_restricted(address, stored, all);
         }
-        for (id, service) in &self.services {
-            for address in service.rules.restricted() {
-                if !all.0.contains_key(&address) && self.fallback(address, *id).is_some() {
-                    let rule = Err(Closed::NoRoute);
-                    all.0.insert(address, Target { service: *id, rule, is_opaque: false });
-                }
-            }
-        }
-        all.close_opaque();
-        all
     }
 
     /// Applies a stored restriction, unless the address has one of its own or no route leads there.
@@ -276,7 +366,8 @@ impl Sites<'_> {
 
     /// The addresses that would be open without the stored rules.
     pub fn guarded_by_stored(&self) -> Vec<String> {
-        let declared = self.declared();
+        let none = StoredRules::new();
+        let declared = self.in_force_with(&none);
         let guarded = self.in_force().0.into_iter().filter(|(address, target)| {
             !target.is_open() && declared.find(*address).is_some_and(|(_, own)| own.is_open())
         });

@@ -222,6 +222,10 @@ fn keep_settings(view: &MapView, wanted: &mut Definitions, present: &Definitions
             || !present.services.contains_key(&own.service)
             || present.routes.contains_key(&own.spec.key.to_string())
     });
+    // A route that a file has taken over since stays the file's.
+    for (address, own) in &mut wanted.routes {
+        own.is_from_file |= present.routes.get(address).is_some_and(|now| now.is_from_file);
+    }
     wanted.routes.extend(present.routes.clone().into_iter().filter(|(_, own)| !own.is_from_file));
     warnings.extend(wanted.keep_access_rules(view, present));
     warnings.extend(wanted.drop_blocked_routes(view, present, |_| false));
