@@ -182,7 +182,7 @@ pub async fn lift(
             } else {
                 About::Cluster(subject)
             };
-            cx.events.add(cx.clock.wall(), "isolation.lifted", About::Cluster(about), text);
+            cx.events.add(cx.clock.wall(), "isolation.lifted", about, text);
         }
         catch_up(cx).await;
     }
