@@ -8,7 +8,7 @@ use flocker_api::ApiError;
 use flocker_cli::LocalAgent;
 use flocker_protocol::config::{ApiListener, UpOptions};
 use flocker_protocol::map_repair::MapRepaired;
-use flocker_protocol::upgrade::{Effects, ProjectFile};
+use flocker_protocol::upgrade::{Effects, Question};
 use flocker_replicate::btrfs::PoolError;
 
 use super::maintenance::erasure::RestartToErase;
@@ -59,10 +59,10 @@ impl LocalAgent for InProcess {
         map_repair::map(state_directory)
     }
 
-    fn upgrade_effects(&self, map: &Path, files: &[ProjectFile]) -> Result<Effects, ApiError> {
+    fn upgrade_effects(&self, map: &Path, question: &Question) -> Result<Effects, ApiError> {
         let view = flocker_gossip::store::read_map_copy(map)
             .map_err(|error| ApiError::internal(error.to_string()))?;
-        Ok(flocker_releases_core::upgrade::effects(&view, files))
+        Ok(flocker_releases_core::upgrade::effects(&view, question))
     }
 
     fn request_pool(&self, state_directory: &Path) -> Result<(), ApiError> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use flocker_api::ApiError;
 use flocker_protocol::config::{ApiListener, UpOptions};
 use flocker_protocol::map_repair::MapRepaired;
-use flocker_protocol::upgrade::{Effects, ProjectFile};
+use flocker_protocol::upgrade::{Effects, Question};
 
 /// What `flocker up`, `flocker repair` and `flocker upgrade` need of the agent.
 pub trait LocalAgent: Sync {
@@ -26,8 +26,8 @@ pub trait LocalAgent: Sync {
     /// Drops the damaged records from the map in a state directory.
     fn repair_map(&self, state_directory: &Path) -> Result<MapRepaired, ApiError>;
 
-    /// What this release does differently with a copy of an earlier release's map, and with these files.
-    fn upgrade_effects(&self, map: &Path, files: &[ProjectFile]) -> Result<Effects, ApiError>;
+    /// What this release does differently with a copy of an earlier release's map.
+    fn upgrade_effects(&self, map: &Path, question: &Question) -> Result<Effects, ApiError>;
 
     /// Asks the agent of a state directory to replace its lost pool.
     fn request_pool(&self, state_directory: &Path) -> Result<(), ApiError>;

@@ -1,12 +1,21 @@
-//! What `flocker upgrade` asks the new binary about a node's map, and its answer. Neither has a private value.
+//! What `flocker upgrade` asks the new binary about a node's map, and its answer. The answer has no private value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_api::Schema;
 use flocker_base::Name;
+use flocker_manifest::route::rules::Rule;
 use flocker_manifest::{Project, RouteDraft};
 use flocker_model::SecretUse;
 use serde::{Deserialize, Serialize};
+
+/// What the map does not tell.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    pub files: Vec<ProjectFile>,
+    /// The rules that the running agent enforces, by URL.
+    pub rules: BTreeMap<String, Rule>,
+}
 
 /// The parts of a project's Compose file whose next deployment may act differently. A cluster does not store the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

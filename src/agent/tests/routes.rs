@@ -4,3 +4,4 @@ mod conflicts;
 mod lifetime;
 mod route_rules;
 mod sites;
+mod upgrade;

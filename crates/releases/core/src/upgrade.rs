@@ -1,34 +1,82 @@
 //! Says what this release will do differently with the map of a cluster that runs 0.5.0. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use flocker_base::Name;
 use flocker_gossip::map::MapView;
 use flocker_manifest::RouteDraft;
-use flocker_manifest::route::{self, rules::url};
+use flocker_manifest::route::is_ssh;
+use flocker_manifest::route::rules::{Rule, has_own_rule, url};
 use flocker_model::{ProjectSpec, RouteKey, SecretUse, ServiceSpec};
 use flocker_plan::deploy::key_of_member;
 use flocker_plan::deploy::project::unit;
-use flocker_protocol::upgrade::{Effects, ProjectFile};
+use flocker_protocol::upgrade::{Effects, ProjectFile, Question};
+use flocker_records::view::sites_of;
+use flocker_routes_core::sites::Inherited;
 
-use crate::definitions::Definitions;
+use crate::definitions::{Definitions, Route};
 use crate::target::present;
 
 /// The mode that 0.5.0 gave to a secret without `mode`.
 const FORMER_MODE: u32 = 0o444;
 
-/// The effects of the upgrade, and of deploying these files afterwards.
+/// The effects of the upgrade, and of deploying the question's files afterwards.
 #[must_use]
-pub fn effects(view: &MapView, files: &[ProjectFile]) -> Effects {
+pub fn effects(view: &MapView, question: &Question) -> Effects {
     let mut effects = Effects::default();
     let keys = view.routes().map(|listed| &listed.spec.key);
-    effects.ssh_routes.extend(keys.filter(|key| route::is_ssh(key)).map(url));
+    effects.ssh_routes.extend(keys.filter(|key| is_ssh(key)).map(url));
+    let mut added = BTreeSet::new();
     for project in view.projects().map(|listed| &listed.spec) {
         if project.cloned_from.is_some() {
             effects.clones.insert(project.name.to_string());
         }
-        let file = files.iter().find(|file| file.name == project.name);
-        compare(&present(view, &project.name), file, &mut effects);
+        let deployed = present(view, &project.name);
+        let file = question.files.iter().find(|file| file.name == project.name);
+        compare(&deployed, file, &mut effects);
+        let by_command = deployed.active_routes().filter(|route| !is_from_file(route));
+        added.extend(by_command.map(|route| url(&route.spec.key)));
     }
+    // A deployment takes over the routes that its file names.
+    for draft in question.files.iter().flat_map(|file| &file.routes) {
+        added.remove(&url(&draft.key));
+    }
+    effects.inheriting_routes = inheriting(view, &question.rules);
+    effects.restricted_added_routes = restricted_once_added(view, &added);
     effects
+}
+
+fn is_from_file(route: &Route) -> bool {
+    route.is_from_file || has_own_rule(&route.spec.key)
+}
+
+/// The addresses that inherit other restrictions than these rules give them.
+fn inheriting(view: &MapView, former: &BTreeMap<String, Rule>) -> BTreeSet<String> {
+    let sites = sites_of(view);
+    let mut found = BTreeSet::new();
+    for (address, target) in sites.in_force().0 {
+        let address = address.to_string();
+        let before = former.get(&address).cloned().unwrap_or_default();
+        let changes = match (target.inherited, &target.rule) {
+            (Some(_), Ok(rule)) => rule.restricted_like(&before) != *rule,
+            (inherited, _) => inherited == Some(Inherited::FromAbove),
+        };
+        found.extend(changes.then_some(address));
+    }
+    found
+}
+
+/// The addresses that get restrictions once a deployment records that commands have added these routes.
+fn restricted_once_added(view: &MapView, added: &BTreeSet<String>) -> BTreeSet<String> {
+    let now = sites_of(view);
+    let later = sites_of(view).with_added(added);
+    let before = now.in_force();
+    let after = later.in_force();
+    let changed = after.0.iter().filter(|(address, target)| {
+        target.inherited.is_some()
+            && before.0.get(*address).is_none_or(|old| old.rule != target.rule)
+    });
+    changed.map(|(address, _)| address.to_string()).collect()
 }
 
 /// Adds what the next deployment of a project changes although its file has not changed.
@@ -36,7 +84,7 @@ fn compare(deployed: &Definitions, file: Option<&ProjectFile>, effects: &mut Eff
     for service in deployed.specs() {
         let key = name_in_file(&deployed.project, service);
         let own = deployed.active_routes().filter(|route| route.service == service.name);
-        let routes = own.filter(|route| route.is_from_file).map(|route| &route.spec.key);
+        let routes = own.filter(|route| is_from_file(route)).map(|route| &route.spec.key);
         let Some(file) = file.filter(|file| !file.disabled_services.contains(key)) else {
             effects.not_compared.extend(routes.map(url));
             if service.secrets.iter().any(|secret| secret.mode == FORMER_MODE) {

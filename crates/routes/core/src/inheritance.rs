@@ -73,17 +73,3 @@ impl<'a> Hierarchy<'a> {
         candidates.find(|candidate| self.0.contains_key(candidate))
     }
 }
-
-/// The URLs that inherit a restriction which their own rules lack. `routes` has the service of each URL.
-pub fn newly_restricted(
-    routes: &BTreeMap<String, Name>,
-    rules: &BTreeMap<String, Rule>,
-) -> Vec<String> {
-    let declared = routes.keys().chain(rules.keys()).filter_map(|url| {
-        let rule = Some(rules.get(url).cloned().unwrap_or_default());
-        Some((Address::of_url(url)?, Declared { service: routes.get(url), project: None, rule }))
-    });
-    let hierarchy = Hierarchy(declared.collect());
-    let changed = hierarchy.0.iter().filter(|(at, own)| hierarchy.in_effect(**at) != own.rule);
-    changed.map(|(address, _)| address.to_string()).collect()
-}

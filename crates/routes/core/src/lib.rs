@@ -5,6 +5,6 @@
 #![allow(missing_docs, reason = "this crate is internal")]
 
 pub mod dns;
-pub mod inheritance;
+mod inheritance;
 pub mod review;
 pub mod sites;

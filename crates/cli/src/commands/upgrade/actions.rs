@@ -102,8 +102,9 @@ pub(super) async fn find(
         None => Err(ApiError::internal("no agent responds")),
     };
     facts.unread.extend(read.err().map(|error| format!("the cluster ({})", error.message)));
-    // Every node has the whole map.
-    if let Some(next) = pending.iter().max_by_key(|next| next.machine.agent.is_ok()) {
+    // Every node has the whole map, and one that is not upgraded yet tells the rules that held so far.
+    let old = pending.iter().filter(|next| is_before(next, RELEASE));
+    if let Some(next) = old.max_by_key(|next| next.machine.agent.is_ok()) {
         match Box::pin(effects::find(next, files)).await {
             Ok(effects) => facts.effects = effects,
             Err(error) => {

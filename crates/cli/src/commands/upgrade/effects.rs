@@ -6,14 +6,14 @@ use std::path::Path;
 
 use flocker_api::{ApiError, ErrorCode};
 use flocker_manifest::loader::{self, LoadError, Loaded};
-use flocker_protocol::upgrade::{Effects, ProjectFile};
+use flocker_protocol::upgrade::{Effects, ProjectFile, Question};
 
 use super::plan::Pending;
 use crate::LocalAgent;
 use crate::commands::deploy;
 use crate::output::{self, Ended};
 
-/// The largest description of files that a node reads.
+/// The largest question that a node reads.
 const MAX_INPUT_BYTES: u64 = 16 << 20;
 
 /// Loads the values of `--project-directory`, or else the project in the working directory, if there is one.
@@ -49,9 +49,11 @@ fn load(argument: &str) -> Result<ProjectFile, ApiError> {
 
 /// Asks the new binary on this node's machine.
 pub(super) async fn find(next: &Pending<'_>, files: &[ProjectFile]) -> Result<Effects, ApiError> {
+    let rules = next.machine.client().status_report().await?.route_rules;
+    let question = Question { files: files.to_vec(), rules };
     let input = || -> io::Result<std::fs::File> {
         let mut file = tempfile::tempfile()?;
-        serde_json::to_writer(&mut file, files)?;
+        serde_json::to_writer(&mut file, &question)?;
         file.rewind()?;
         Ok(file)
     };
@@ -64,7 +66,7 @@ pub(super) async fn find(next: &Pending<'_>, files: &[ProjectFile]) -> Result<Ef
 /// The node's end of [`find`].
 pub(crate) fn answer(map: &Path, agent: &dyn LocalAgent) -> Result<(), Ended> {
     let input = io::Read::take(io::stdin().lock(), MAX_INPUT_BYTES);
-    let files: Vec<ProjectFile> = serde_json::from_reader(input)
+    let question: Question = serde_json::from_reader(input)
         .map_err(|_why| ApiError::new(ErrorCode::Usage, "this command is for internal use"))?;
-    output::document(agent.upgrade_effects(map, &files)?)
+    output::document(agent.upgrade_effects(map, &question)?)
 }

@@ -171,8 +171,8 @@ fn an_erased_map_names_its_volumes_and_has_no_earlier_value_in_any_page() {
     let mut volume = map.view().volumes().next().expect("a volume").spec.clone();
     volume.id = VolumeId::from_bytes([1; 16]);
     volume.name = Name::new("hooked").expect("a name");
-    volume.policy.hooks.before = vec![MARK.to_owned()].into();
-    volume.policy.hooks.after = vec![MARK.to_owned()].into();
+    volume.policy.hooks.before = flocker_base::Private::new(vec![MARK.to_owned()]);
+    volume.policy.hooks.after = flocker_base::Private::new(vec![MARK.to_owned()]);
     let set = |key: &str, value: &str| Annotation::set(key.to_owned(), value.into());
     let annotations = [set("kept", MARK), set("secret", MARK)];
     map.edit_annotated(&[Edit::PutVolume(volume)], &annotations).expect("edits");
