@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_api::Schema;
 use flocker_base::Name;
+use flocker_manifest::RouteDraft;
+use flocker_manifest::project::Project;
 use flocker_manifest::route::rules::Rule;
-use flocker_manifest::{Project, RouteDraft};
 use flocker_model::SecretUse;
 use serde::{Deserialize, Serialize};
 
