@@ -3,7 +3,7 @@
 //! Trees of several files are merged, so a node's `line` holds a *position* here: the number of its file times
 //! [`LINES_PER_FILE`], plus its line. Positions sort in file order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::substitution::Substitution;
@@ -54,8 +54,8 @@ pub(super) struct Log {
     muted: BTreeSet<usize>,
     /// Likely causes of errors, reported only if there are errors.
     suspects: Vec<Problem>,
-    /// What variables have changed, by position.
-    substitutions: BTreeMap<usize, Vec<Substitution>>,
+    /// The texts that variables have changed.
+    substitutions: Vec<Substitution>,
     /// Whether a key without effect is an error, because nobody would see a note.
     is_strict: bool,
 }
@@ -116,9 +116,9 @@ impl Log {
         result.map_err(|problem| self.error(problem)).ok()
     }
 
-    /// Keeps what variables have put at a position out of the diagnostics there.
-    pub(super) fn substituted(&mut self, position: usize, substitution: Substitution) {
-        self.substitutions.entry(position).or_default().push(substitution);
+    /// Keeps what variables have put into a text out of the diagnostics.
+    pub(super) fn substituted(&mut self, substitution: Substitution) {
+        self.substitutions.push(substitution);
     }
 
     pub(super) fn mute(&mut self, positions: Vec<usize>) {
@@ -139,7 +139,7 @@ impl Log {
             self.found.extend(self.suspects.drain(..).map(|it| (Severity::Warning, it)));
         }
         for (_, problem) in &mut self.found {
-            for substitution in self.substitutions.get(&problem.line).into_iter().flatten() {
+            for substitution in &self.substitutions {
                 substitution.undo(problem);
             }
         }

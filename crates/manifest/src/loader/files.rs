@@ -196,7 +196,14 @@ impl<'a> Files<'a> {
                             }
                         }
                         if !variables.is_empty() {
-                            self.log.substituted(line, Substitution { written, result, variables });
+                            let path = path.to_owned();
+                            self.log.substituted(Substitution {
+                                position: line,
+                                path,
+                                written,
+                                result,
+                                variables,
+                            });
                         }
                         for name in unset.into_iter().filter(|it| self.unset.insert(it.clone())) {
                             let what =

@@ -10,6 +10,9 @@ const MIN_UNQUOTED_BYTES: usize = 4;
 
 /// A text of the file into which variables were substituted.
 pub(super) struct Substitution {
+    pub(super) position: usize,
+    /// The path of its key.
+    pub(super) path: String,
     /// The text in the file.
     pub(super) written: String,
     pub(super) result: Private<String>,
@@ -18,8 +21,13 @@ pub(super) struct Substitution {
 }
 
 impl Substitution {
-    /// Rewrites a problem of this text's line.
+    /// Rewrites a problem of this text's line, or of a key above or below it. Others could not quote the text, and
+    /// may use the same words by chance.
     pub(super) fn undo(&self, problem: &mut Problem) {
+        let is_related = keys(&self.path).zip(keys(&problem.path)).all(|(own, other)| own == other);
+        if !is_related && problem.line != self.position {
+            return;
+        }
         for text in [&mut problem.what, &mut problem.hint] {
             for (name, value) in &self.variables {
                 if value.expose().len() >= MIN_UNQUOTED_BYTES {
@@ -43,4 +51,10 @@ impl Substitution {
         });
         Vec::from_iter(restored).join("'")
     }
+}
+
+/// The keys of a path up to its first list. The second is left out, because `extends` gives a text to another service.
+fn keys(path: &str) -> impl Iterator<Item = &str> {
+    let mut keys = path.split('[').next().unwrap_or_default().split('.');
+    keys.next().into_iter().chain(keys.skip(1))
 }

@@ -110,6 +110,14 @@ fn a_diagnostic_quotes_the_file_and_not_the_value_of_a_variable() {
 }
 
 #[test]
+fn a_diagnostic_of_an_earlier_line_has_no_value_of_a_variable() {
+    let text = "services:\n  a:\n    image: a\n    env_file:\n      - required: true\n        path: ${X}\n";
+    let found = load_with(&[("compose.yaml", text)], shell("X", "hunter2"));
+    let found = found.expect_err("the file is missing").concat();
+    assert!(found.contains("${X}") && !found.contains("hunter2"), "{found}");
+}
+
+#[test]
 fn files_as_people_save_them_give_the_same_result() {
     let windows = format!("\u{feff}{}", PANTRY.replace('\n', "\r\n"));
     for dotenv in [

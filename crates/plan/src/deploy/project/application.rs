@@ -78,7 +78,14 @@ pub fn check(
     };
     let replaced = with_data().find(|(_, old, new)| old.program != new.program);
     let replaced = replaced.map(|(key, old, new)| {
-        format!("service {key} would run {} on the data of {}", new.program, old.program)
+        let is_container = |draft: &ServiceDraft| draft.engine.container().is_some();
+        // The program of a process is a part of its command, which is private.
+        if project.deployment.services.iter().any(|draft| draft.name == *key && is_container(draft))
+        {
+            format!("service {key} would run {} on the data of {}", new.program, old.program)
+        } else {
+            format!("service {key} would run another program on its data")
+        }
     });
     let why = match history.directory.as_deref().zip(directory) {
         Some((before, now)) if before != now => {
