@@ -14,7 +14,7 @@ cat >compose.yaml <<'Y'
 services:
   web:
     image: busybox:debian
-    command: [sh, -c, 'cd /data; mkdir -p admin; echo root >page; echo admin >admin/page; trap exit TERM; httpd -f -p 80 & wait']
+    command: [sh, -c, 'cd /data; mkdir -p admin/open; echo open >admin/open/page; echo root >page; echo admin >admin/page; trap exit TERM; httpd -f -p 80 & wait']
     expose: [80]
     volumes: ['data:/data']
     x-flocker: {routes: [http://a.test]}
@@ -28,6 +28,8 @@ services:
       routes: !override
         - {url: http://a.test, share-with: [blog]}
         - {url: http://a.test/admin, basic-auth: users}
+        - http://a.test/admin/deep
+        - {url: http://a.test/admin/open, basic-auth: false}
         - {url: http://strip.test/api, strip-prefix: true}
         - http://*.wild.test
         - {url: http://www.a.test, redirect: http://a.test}
@@ -48,6 +50,9 @@ Y
 # The expected response, the URL and curl's options.
 cases='root a.test/page
 401 a.test/admin/page
+401 a.test/admin/deep/page
+open a.test/admin/open/page
+401 a.test/admin/open/../page
 401 a.test/x/../%61dmin/page
 401 a.test/admin/page -u anna:wrong-password
 admin a.test/admin/page -u anna:first-password
@@ -116,6 +121,7 @@ check "route rm removes a route with a rule" flocker route rm http://far.test
 once 404 1 far.test/page
 setup deploy
 check "a deployment lifts the restriction" soon 20 answers admin 2 a.test/admin/page
+once 404 1 x.wild.test/page
 check "status names the path that is no longer shared" soon 20 sh -c 'flocker status | grep -q "not share"'
 find "$(host_directory 1)/.." -maxdepth 2 -name '*.log' -exec cat {} + >logs
 check "there are logs" test -s logs

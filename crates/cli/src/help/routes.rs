@@ -10,7 +10,8 @@ removed. It matches a host (http://shop.example.com, https://...), a port (tcp:/
 value in the client's protocol: a user (postgres://anna@, ssh://anna@), a database \
 (mysql:///shop) or a mail domain (imap://example.com).
 
-These are the same routes as in deployment files. Redeploying a file does not affect other routes. \
+These are the same routes as in deployment files. A deployment leaves an added route alone, unless \
+its file has the same URL. An added route gets its service's access rules. \
 An HTTP route may have a path or a wildcard (http://*.example.com/api); redirects and access \
 rules are set only in the file.";
 

@@ -10,7 +10,7 @@ use crate::api::Operations as _;
 const ADMIN: &str = "{url: http://a.x/admin, allow: 10.0.0.1}";
 
 /// Services with their routes.
-fn file(services: &[(&str, &str)]) -> String {
+pub(super) fn file(services: &[(&str, &str)]) -> String {
     let line = |(name, routes): &(&str, &str)| {
         format!("  {name}: {{image: app, expose: [1], x-flocker: {{routes: [{routes}]}}}}\n")
     };
@@ -18,7 +18,7 @@ fn file(services: &[(&str, &str)]) -> String {
 }
 
 /// The routes that the proxy gets for hosts with rules. None may be closed for a problem.
-fn in_force(cluster: &TestCluster) -> String {
+pub(super) fn in_force(cluster: &TestCluster) -> String {
     let view = cluster.nodes[0].cx.map_view();
     let mut passwords = |_: &_| Err::<Htpasswd, _>(String::new());
     let (routes, problems) =
@@ -38,7 +38,7 @@ fn in_force(cluster: &TestCluster) -> String {
     Vec::from_iter(routes.iter().map(line)).join(", ")
 }
 
-async fn run(cluster: &TestCluster, line: &str) -> String {
+pub(super) async fn run(cluster: &TestCluster, line: &str) -> String {
     cluster.nodes[0].run(&format!("flocker {line}")).await.unwrap()
 }
 
@@ -200,9 +200,10 @@ async fn a_rollback_does_not_replace_a_restriction_with_an_earlier_one() {
 }
 
 #[tokio::test]
-async fn a_route_that_is_added_below_a_restriction_says_what_it_opens() {
+async fn a_route_that_is_added_below_a_restriction_inherits_it() {
     let cluster = TestCluster::with_containers(1).await;
     cluster.up(&file(&[("web", &format!("http://a.x, {ADMIN}")), ("logs", "")])).await;
     let said = run(&cluster, "route add http://a.x/admin/log logs").await;
-    assert!(said.contains("http://a.x/admin/log is no longer restricted"), "{said}");
+    assert!(said.contains("http://a.x/admin/log is restricted: allow"), "{said}");
+    assert_eq!(in_force(&cluster), "a.x/, a.x/admin restricted, a.x/admin/log restricted");
 }

@@ -407,6 +407,22 @@ async fn a_restore_keeps_later_access_rules_and_brings_saved_ones_back() {
     assert_restricted();
 }
 
+#[tokio::test]
+async fn a_restore_returns_to_the_routes_of_its_file_and_knows_where_each_came_from() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    let node = &cluster.nodes[0];
+    let routes = || Vec::from_iter(node.cx.map_view().routes().map(|route| route.key.to_string()));
+    node.run("flocker route add http://added.test web").await.unwrap();
+    back_up(&cluster, project()).await;
+    let moved = SHOP.replace("http://shop.test", "http://later.test");
+    cluster.up(&moved).await;
+    restore(&cluster, &replace()).await.unwrap();
+    assert_eq!(routes(), ["http://added.test", "http://shop.test"]);
+    cluster.settle().await;
+    cluster.up(&moved).await;
+    assert_eq!(routes(), ["http://added.test", "http://later.test"]);
+}
+
 /// Deploys the service `added` with the volume `extra`.
 async fn add_extra(cluster: &TestCluster) {
     let file = with("  added: {image: app, volumes: ['extra:/extra']}");
