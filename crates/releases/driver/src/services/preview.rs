@@ -18,6 +18,7 @@ use flocker_manifest::route::rules::has_own_rule;
 use flocker_manifest::{Deployment, route};
 use flocker_plan::deploy::project::unit;
 use flocker_plan::deploy::{self, Existing, Plan};
+use flocker_plan::model::Decode as _;
 use flocker_records::view::{is_from_file, networks_of};
 use flocker_releases_core::spec_diff::{changes, of_links, of_route, of_service, of_volume};
 use flocker_releases_core::target::present;
