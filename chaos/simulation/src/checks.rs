@@ -17,7 +17,9 @@ pub(crate) mod members;
 pub(crate) mod memory;
 pub(crate) mod pair;
 pub(crate) mod promises;
+pub(crate) mod removal;
 mod restored;
+pub(crate) mod routes;
 pub(crate) mod settled;
 pub(crate) mod together;
 
@@ -79,10 +81,14 @@ pub(crate) enum Check {
     WayBackAsModelled,
     /// When data has been set back with success, a replica has it.
     SetBackReplicated,
-    /// Only a deployment or a route command opens a restricted path, or takes a route away.
+    /// On every node, a stranger reaches exactly what the deployed file and route commands have opened.
     AccessAsModelled,
     /// `deploy --check` accepts a file if and only if `deploy` does.
     DryRunAgrees,
+    /// `down --purge` leaves no record, service, route, volume, secret or closed path of its project.
+    PurgeLeavesNothing,
+    /// A node that has heard of its removal has none of the cluster's keys, and no service's variables.
+    RemovedNodeErases,
 }
 
 pub(crate) fn on_start(container: &Container) {

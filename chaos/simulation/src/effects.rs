@@ -42,8 +42,10 @@ use Effect::{
 #[rustfmt::skip]
 const COMMANDS: &[(&str, &[&str], &[Effect])] = &[
     ("deploy", &["--check"], &[]),
+    ("deploy", &["--plan"], &[]),
     ("deploy", &[], &[Deploy, Redefine]),
     ("down", &["--volumes"], &[Interrupt, Redefine, Undefine, Delete]),
+    ("down", &["--purge"], &[Interrupt, Redefine, Undefine, Delete]),
     ("down", &[], &[Interrupt, Redefine, Undefine]),
     ("service rm", &[], &[Interrupt, Redefine, Undefine]),
     ("stop", &[], &[Interrupt, Stop]),

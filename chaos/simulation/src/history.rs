@@ -117,6 +117,8 @@ pub(crate) struct History {
     pub(crate) steps: Vec<usize>,
     /// The model's commands that a fault has struck, each with the number of its steps until then.
     pub(crate) interruptions: Vec<(&'static str, usize)>,
+    /// The situations in which the model's routes have been compared.
+    pub(crate) situations: BTreeSet<&'static str>,
     pub(crate) writes: Vec<Write>,
     pub(crate) starts: Vec<(Duration, Service, u32)>,
     pub(crate) losses: Vec<Loss>,

@@ -15,6 +15,8 @@ mod file;
 mod interruption;
 mod model;
 pub(crate) mod planner;
+mod site;
+pub(crate) mod situations;
 mod ways_back;
 
 use crate::checks::{Check, settled};
@@ -22,18 +24,19 @@ use crate::cluster::{self, query, within};
 use crate::history::history;
 use crate::operations::Command;
 use crate::random::{self, chance, pick, seeded, try_pick};
-use access::{Routes, Site};
 use file::{CHANGES, Change, File, Name, WIKI};
 use model::{Expectation, Moment};
+use site::Site;
 
 /// The checks that a sequence on one node reaches.
-pub(crate) const CHECKS: [Check; 6] = [
+pub(crate) const CHECKS: [Check; 7] = [
     Check::NoPanic,
     Check::AdviceWorks,
     Check::ChangeAsModelled,
     Check::WayBackAsModelled,
     Check::AccessAsModelled,
     Check::DryRunAgrees,
+    Check::PurgeLeavesNothing,
 ];
 const PATIENCE: Duration = Duration::from_secs(90);
 /// How long a project that has come to rest may still take to be as expected.
@@ -83,9 +86,10 @@ const STEPS: [(Step, &str, usize, Step); 16] = [
 ];
 const DOWN: &str = "that was a down";
 const UNDO: &str = "model: undo";
+const PURGE: &str = "model: purge";
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    STEPS.into_iter().map(|(_, name, ..)| name).chain([UNDO])
+    STEPS.into_iter().map(|(_, name, ..)| name).chain([UNDO, PURGE])
 }
 
 /// The project has left the model, and a violation says how.
@@ -122,7 +126,6 @@ struct Life {
     /// The operator's checkout.
     file: File,
     present: Moment,
-    site: Site,
     /// The number of the current release.
     release: u32,
     last_release: Option<LastRelease>,
@@ -148,6 +151,8 @@ pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
             [Step::RollBackData, Step::RollBackService, Step::RollBackToPoint, Step::Restore];
         chosen.push(pick(STEPS.into_iter().filter(|(step, ..)| replacing.contains(step))));
     }
+    let is_about_routes = chance(0.4);
+    chosen.extend(STEPS.into_iter().filter(|it| is_about_routes && it.0 == Step::ChangeRoute));
     let is_enabled =
         |step| step == Step::Deploy || chosen.iter().any(|it| it.0 == step || it.3 == step);
     let enabled = STEPS.into_iter().filter(|(step, ..)| is_enabled(*step));
@@ -158,8 +163,7 @@ pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
         fault_rate: if is_alone { pick([0.0, 0.0, 0.0, 0.5]) } else { 0.7 },
         counter: 1,
         file: File::first(),
-        present: Moment::default(),
-        site: Site::default(),
+        present: Moment { sites: [Site::default()].into(), ..Moment::default() },
         release: 0,
         last_release: None,
         releases: BTreeMap::new(),
@@ -169,6 +173,11 @@ pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
         has_guest: false,
         unreported: None,
     };
+    if is_about_routes {
+        life.changes.extend([Change::Route; 4]);
+        life.file.add_routes();
+    }
+    let ends_with_purge = chance(0.3);
     let seeds = Vec::from_iter((0..random::within(6..14)).map(|_| rand::random()));
     let first = life.file.clone();
     let mut outcome = Box::pin(life.deploy(first)).await;
@@ -177,6 +186,9 @@ pub(crate) async fn run(selected: Option<&[usize]>) -> Result<(), String> {
             history().steps.push(number);
             outcome = Box::pin(seeded(seed, life.take_step(&weighted))).await;
         }
+    }
+    if outcome.is_ok() && ends_with_purge {
+        outcome = Box::pin(life.purge()).await;
     }
     if outcome.is_err() {
         crate::operator::note_problems(&settled::problems().await?);
@@ -321,24 +333,6 @@ impl Life {
             return Err(Derailed);
         }
         self.verify_access(context).await
-    }
-
-    async fn routes(&self) -> Result<Routes, Derailed> {
-        let report =
-            async || cluster::first().client().status_report().await.map_err(|it| it.to_string());
-        within(GRACE, report).await.map(|report| Routes::of(&report)).map_err(|why| {
-            self.violate(Check::Converges, &why);
-            Derailed
-        })
-    }
-
-    async fn verify_access(&mut self, context: &str) -> Result<(), Derailed> {
-        let routes = self.routes().await?;
-        self.present.routes = routes.served();
-        let outcome = self.site.verify(&routes, self.present.services.contains_key("site"));
-        let outcome = outcome.map_err(|why| format!("{}: {why}{context}", self.step));
-        history().judge(Check::AccessAsModelled, WIKI, outcome);
-        Ok(())
     }
 
     /// Whether `history` shows another release than when it was last read.

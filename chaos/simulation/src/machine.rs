@@ -3,12 +3,12 @@
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use flocker::agent::Platform;
 use flocker::agent::config::UpOptions;
 use flocker::agent::config::storage::StorageChoice;
+use flocker::agent::{Platform, RouteLookup};
 use flocker::api::client::Client;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Clock as _, Name};
@@ -36,7 +36,8 @@ pub(crate) struct Machine {
     /// The size of its disk, and how much of that is taken while it is not full.
     disk: PoolSpace,
     pub(crate) host: &'static Host,
-    directory: PathBuf,
+    /// Its agent's state directory.
+    pub(crate) directory: PathBuf,
     /// The pool, and the plain directories.
     pub(crate) storage: [Arc<MemoryBackend>; 2],
     state: Mutex<State>,
@@ -72,6 +73,7 @@ pub(crate) enum Shortage {
 pub(crate) struct Agent {
     pub(crate) process: Process,
     pub(crate) shutdown: CancellationToken,
+    route_lookup: Arc<OnceLock<RouteLookup>>,
     has_ended: bool,
 }
 
@@ -132,6 +134,11 @@ impl Machine {
         Client::new(self.socket(), Duration::from_secs(10))
     }
 
+    /// The routes of its proxy, while its agent runs.
+    pub(crate) fn route_lookup(&self) -> Option<RouteLookup> {
+        self.state().agent.as_ref()?.route_lookup.get().cloned()
+    }
+
     pub(crate) fn set_shortage(&self, shortage: Option<Shortage>) {
         self.state().shortage = shortage;
         let full =
@@ -174,12 +181,18 @@ impl Machine {
         } else if state.agent.is_none() && now() >= state.down_until {
             let shutdown = CancellationToken::new();
             let signal = shutdown.clone();
-            let process = self.host.spawn(&self.name, || self.run_agent(signal));
-            state.agent = Some(Agent { process, shutdown, has_ended: false });
+            let route_lookup = Arc::new(OnceLock::new());
+            let slot = Arc::clone(&route_lookup);
+            let process = self.host.spawn(&self.name, || self.run_agent(signal, slot));
+            state.agent = Some(Agent { process, shutdown, route_lookup, has_ended: false });
         }
     }
 
-    fn run_agent(&'static self, shutdown: CancellationToken) {
+    fn run_agent(
+        &'static self,
+        shutdown: CancellationToken,
+        route_lookup: Arc<OnceLock<RouteLookup>>,
+    ) {
         let [pool, plain] = self.storage.clone();
         let mut platform = Platform::default();
         platform.clock = Arc::new(self.containers().clock);
@@ -189,6 +202,7 @@ impl Machine {
         platform.backup_store = Some(Arc::new(restic::Restic));
         platform.programs = Some(Arc::new(crate::programs::Programs(self.index)));
         platform.interfaces = Some(Arc::new(crate::checks::floating::Guard(self)));
+        platform.route_lookup = Some(route_lookup);
         platform.shutdown = shutdown;
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it starts");

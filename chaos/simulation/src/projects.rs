@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use flocker::engine::Launch;
 
+use crate::checks::routes::{Access, Guard, Url};
+
 pub(crate) const SHOP: &str = "shop";
 pub(crate) const COPY: &str = "copy";
 pub(crate) const STORE: &str = "store";
@@ -216,6 +218,21 @@ impl Release {
         format!("web:{}", self.number)
     }
 
+    /// What its routes let clients reach, if it is a release of the shop whose `web` has this name in the cluster.
+    pub(crate) fn shop_access(&self, service: &str) -> [(Url, Access); 4] {
+        let web = |is_restricted: bool| {
+            let guards = is_restricted.then_some(Guard::Addresses).into_iter().collect();
+            Access::Service(service.to_owned(), guards)
+        };
+        let kind = self.number % 3;
+        [
+            (Url::Http("shop.test", ""), web(kind == 2)),
+            (Url::Http("shop.test", "/admin"), web(kind != 0)),
+            (Url::Http("shop.test", "/old"), web(kind == 2)),
+            (Url::Http("www.shop.test", ""), if kind == 0 { web(false) } else { Access::Nothing }),
+        ]
+    }
+
     /// Returns the file's path.
     pub(crate) fn write(&self) -> String {
         let Self { project, number, is_broken, .. } = self;
@@ -231,7 +248,7 @@ impl Release {
         let log =
             if variant.has_log && !number.is_multiple_of(3) { "log-directory: wal," } else { "" };
         let routes = match number % 3 {
-            0 => "http://HOST.test",
+            0 => "http://HOST.test, http://www.HOST.test",
             1 => "http://HOST.test, {url: http://HOST.test/admin, allow: 10.0.0.1}",
             _ => {
                 "{url: http://HOST.test, allow: 10.0.0.2}, {url: http://HOST.test/old, redirect: /}"

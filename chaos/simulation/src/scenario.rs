@@ -11,7 +11,8 @@ mod schedule;
 
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{
-    Check, data, dns, expected, floating, kept_history, layers, machines, members, together,
+    Check, data, dns, expected, floating, kept_history, layers, machines, members, removal,
+    together,
 };
 use crate::cluster::{self, within};
 use crate::faults::lasting;
@@ -68,6 +69,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     }
     let nodes = verify_all(&status).await?;
     members::verify_replaced(&nodes);
+    removal::verify_erased(&nodes).await;
     if !is_whole || chance(0.2) {
         history().note("", "the next day");
         within(SETTLE_LIMIT, async || next_day::run(plan.projects).await).await?;

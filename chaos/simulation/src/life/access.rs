@@ -1,115 +1,146 @@
-//! Who may reach each of the wiki's paths, by the routes that status shows.
+//! The route commands, and the comparison of every node's route table with the model in `site`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use flocker::api::{RouteStatus, StatusReport};
+use super::file::{HOME, HOSTS, PATHS, PORTS, WIKI};
+use super::site::{MAIN, Site};
+use super::situations::{self, Event};
+use super::{Derailed, GRACE, Life};
+use crate::checks::Check;
+use crate::checks::routes::{Access, Table, Url, compare};
+use crate::cluster::{self, within};
+use crate::history::{Outcome, history};
+use crate::projects::COPY;
+use crate::random::{self, chance, pick, try_pick};
 
-use super::file::{File, HOSTS, PATHS, Url};
+/// The host that is added to a clone or a drill.
+const COPY_HOST: &str = "copy.test";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
-    /// No route leads there.
-    Closed,
-    Restricted,
-    Open,
+/// Waits until all nodes have one of these tables, and says which of them they have.
+async fn find_matches(tables: &[Table]) -> Result<Vec<bool>, String> {
+    let machines = cluster::machines();
+    let matching = async || {
+        let outcomes = Vec::from_iter(tables.iter().map(|table| compare(&machines, table)));
+        let matches = Vec::from_iter(outcomes.iter().map(Result::is_ok));
+        if matches.contains(&true) { Ok(matches) } else { outcomes[0].clone().map(|()| matches) }
+    };
+    within(GRACE, matching).await
 }
 
-/// The routes in force with their services, and the paths that are guarded without a route.
-pub(super) struct Routes(BTreeMap<String, (Access, String)>, BTreeMap<String, Access>);
-
-impl Routes {
-    pub(super) fn of(report: &StatusReport) -> Self {
-        let entry = |route: &RouteStatus| {
-            let restricts =
-                report.route_rules.get(&route.route).is_some_and(|rule| rule.restricts());
-            let access = if restricts { Access::Restricted } else { Access::Open };
-            (route.route.clone(), (access, route.service.to_string()))
-        };
-        let restricted = report.route_rules.iter().filter(|(_, rule)| rule.restricts());
-        let restricted = restricted.map(|(url, _)| (url.clone(), Access::Restricted));
-        let closed = report.closed_paths.keys().map(|url| (url.clone(), Access::Closed));
-        Self(report.status.routes.iter().map(entry).collect(), restricted.chain(closed).collect())
+impl Life {
+    /// The routes are as one of the model's possibilities has them. The model drops the others.
+    pub(super) async fn verify_access(&mut self, context: &str) -> Result<(), Derailed> {
+        let tables = Vec::from_iter(self.present.sites.iter().map(Site::table));
+        let matches = find_matches(&tables).await.map_err(|why| {
+            self.violate(Check::AccessAsModelled, &format!("{why}{context}"));
+            Derailed
+        })?;
+        history().hold(Check::AccessAsModelled);
+        let sites = std::mem::take(&mut self.present.sites).into_iter().zip(matches);
+        self.present.sites = sites.filter_map(|(site, fits)| fits.then_some(site)).collect();
+        Ok(())
     }
 
-    /// Those on the wiki's hosts, each with its service.
-    pub(super) fn served(&self) -> BTreeSet<(String, String)> {
-        let own = self.0.iter().filter(|(url, _)| HOSTS.iter().any(|host| url.contains(host)));
-        own.map(|(url, (_, service))| (url.clone(), service.clone())).collect()
-    }
-
-    pub(super) fn has(&self, (host, path): Url) -> bool {
-        self.0.contains_key(&format!("http://{host}{path}"))
-    }
-
-    /// The longest path wins.
-    fn access(&self, (host, path): Url) -> Access {
-        let own = |path| {
-            let url = format!("http://{host}{path}");
-            self.0.get(&url).map(|(access, _)| access).or(self.1.get(&url)).copied()
-        };
-        own(path).or(own("")).unwrap_or(Access::Closed)
-    }
-}
-
-/// What deployments and route commands have asked for.
-#[derive(Default)]
-pub(super) struct Site {
-    /// These stay closed to strangers until a deployment says otherwise.
-    restricted: BTreeSet<Url>,
-    /// The hosts from `route add`, which lead to the service `site` until `route rm`.
-    pub(super) added: BTreeSet<Url>,
-}
-
-impl Site {
-    /// A deployment has been recorded. If it has succeeded, its routes are in force.
-    pub(super) fn deploy(
+    /// A command has changed the routes in one of the ways that `outcomes` gives. If that is not certain, it may
+    /// also have left them as they were.
+    pub(super) async fn expect_routes(
         &mut self,
-        file: &File,
-        routes: &Routes,
-        has_succeeded: bool,
-    ) -> Result<(), String> {
-        let all = HOSTS.into_iter().flat_map(|host| PATHS.map(|path| (host, path)));
-        // A deployment that fails may have lifted a restriction that it lacks, but none that it has.
-        self.restricted
-            .retain(|url| file.routes.get(url).is_some_and(|route| route.guard.is_some()));
-        self.restricted.extend(
-            all.filter(|url| routes.access(*url) == Access::Restricted && routes.has(*url)),
-        );
-        self.added.retain(|url| !file.routes.contains_key(url));
-        for (url, route) in file.routes.iter().filter(|_| has_succeeded) {
-            let wanted = if route.guard.is_some() { Access::Restricted } else { Access::Open };
-            let found = routes.access(*url);
-            if found != wanted {
-                return Err(format!("{}{} is {found:?}, not {wanted:?}", url.0, url.1));
-            }
+        event: Event,
+        is_certain: bool,
+        outcomes: impl Fn(&Site) -> Vec<Site>,
+        context: &str,
+    ) -> Result<(), Derailed> {
+        let before = self.present.sites.clone();
+        self.present.sites.retain(|_| !is_certain);
+        self.present.sites.extend(before.iter().flat_map(outcomes));
+        self.verify_access(context).await?;
+        if let Some(before) = before.first().filter(|_| is_certain) {
+            let met = situations::met(event, before, self.site());
+            history().situations.extend(met);
         }
         Ok(())
     }
 
-    /// A route command has named this path.
-    pub(super) fn forget(&mut self, url: Url) {
-        self.restricted.remove(&url);
+    /// One of the possibilities. They differ only in what no client can see yet.
+    fn site(&self) -> &Site {
+        self.present.sites.first().expect("the model has a possibility")
     }
 
-    /// Fails with a path that has changed without being named. Each is reported once.
-    pub(super) fn verify(&mut self, routes: &Routes, is_served: bool) -> Result<(), String> {
-        let opened = remove_where(&mut self.restricted, |url| routes.access(url) == Access::Open);
-        if let Some(url @ (host, path)) = opened {
-            let how = if routes.has(url) { "by its own route" } else { "by a shorter route" };
-            return Err(format!("the restricted path {host}{path} is open {how}"));
+    pub(super) async fn change_route(&mut self) -> Result<(), Derailed> {
+        // The guest needs the consent of the front page.
+        let is_free = |url: &Url| !self.file.shares_host || *url != HOME;
+        let removable = try_pick(self.site().removable().into_iter().filter(is_free));
+        if let Some(url) = removable.filter(|_| chance(0.35)) {
+            self.remove_route(url).await?;
+        } else if let Some(url) = Some(choose_url()).filter(is_free) {
+            self.add_route(url).await?;
         }
-        let lost = remove_where(&mut self.added, |url| is_served && !routes.has(url));
-        lost.map_or(Ok(()), |(host, _)| {
-            let has_restriction = self.restricted.iter().any(|(own, _)| *own == host);
-            let detail = if has_restriction { ", whose other path is restricted" } else { "" };
-            Err(format!("the added route is gone from {host}{detail}"))
+        self.expect_no_change("").await
+    }
+
+    async fn add_route(&mut self, url: Url) -> Result<(), Derailed> {
+        let may_refuse = self.present.sites.iter().any(|it| it.may_refuse_adding(url));
+        if !self.route_command(&format!("route add {url} {MAIN} --replace"), may_refuse).await? {
+            return Ok(());
+        }
+        self.expect_routes(Event::Add, true, |site| site.with_route(url), "").await
+    }
+
+    async fn remove_route(&mut self, url: Url) -> Result<(), Derailed> {
+        let may_refuse = self.present.sites.iter().any(|site| site.may_refuse_removing(url));
+        if !self.route_command(&format!("route rm {url}"), may_refuse).await? {
+            return Ok(());
+        }
+        self.expect_routes(Event::Remove, true, |site| vec![site.without_route(url)], "").await
+    }
+
+    /// Returns whether it has succeeded.
+    async fn route_command(&self, line: &str, may_refuse: bool) -> Result<bool, Derailed> {
+        let report = self.command(WIKI, line).attempt().await;
+        if may_refuse && report.outcome == Outcome::Refused {
+            return Ok(false);
+        }
+        report.result().map(|()| true).map_err(|why| {
+            self.violate(Check::AccessAsModelled, &why);
+            Derailed
         })
+    }
+
+    /// Follows the advice for seeing a copy in a browser. The new host has the restrictions of one of these sites.
+    pub(super) async fn add_route_to_copy(&self, sources: &BTreeSet<Site>, event: Event) {
+        let line = format!("route add http://{COPY_HOST} {MAIN}");
+        let added = self.command(COPY, &line).attempt().await;
+        let outcome = added.result().map_err(|why| format!("{}: the advised {why}", self.step));
+        if !history().judge(Check::AdviceWorks, WIKI, outcome) {
+            return;
+        }
+        let url = Url::Http(COPY_HOST, "");
+        let copies = Vec::from_iter(sources.iter().map(|source| source.copy_with_route(url)));
+        let outcome = find_matches(&Vec::from_iter(copies.iter().map(table_of_copy))).await;
+        let outcome = outcome.map(drop).map_err(|why| format!("{}: {why}", self.step));
+        let mut history = history();
+        if history.judge(Check::AccessAsModelled, WIKI, outcome) {
+            let met = copies.iter().flat_map(|copy| situations::met(event, copy, copy));
+            history.situations.extend(met);
+        }
     }
 }
 
-/// Returns one of those that it has removed.
-fn remove_where(urls: &mut BTreeSet<Url>, is_meant: impl Fn(Url) -> bool) -> Option<Url> {
-    let first = urls.iter().copied().find(|url| is_meant(*url));
-    urls.retain(|url| !is_meant(*url));
-    first
+fn table_of_copy(copy: &Site) -> Table {
+    let renamed = |access| match access {
+        Access::Service(name, guards) => Access::Service(format!("{COPY}-{name}"), guards),
+        other => other,
+    };
+    let urls = PATHS.into_iter().map(|path| Url::Http(COPY_HOST, path));
+    urls.map(|url| (url, copy.access(url).into_iter().map(renamed).collect())).collect()
+}
+
+/// Mostly a second host name, which is also what `https enable` adds.
+fn choose_url() -> Url {
+    match random::within(0..10) {
+        0 => Url::Tcp(pick(PORTS)),
+        1 | 2 => Url::Http(pick(HOSTS), pick(PATHS)),
+        3 | 4 => Url::Http(HOSTS[1], ""),
+        _ => Url::Http(HOSTS[2], ""),
+    }
 }

@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::file::{self, Change, Defect, File, GUEST, HOSTS, Instance, Name, SAVES_ON_EXIT, WIKI};
+use super::file::{self, Change, Defect, File, GUEST, Instance, Name, SAVES_ON_EXIT, WIKI};
 use super::model::{Expectation, Moment, ROW, SCHEMA, Services, volumes_of};
-use super::{DOWN, DefaultPoint, Derailed, LastRelease, Life, application, interruption};
-use crate::checks::Check;
+use super::site::Site;
+use super::situations::Event;
+use super::{DOWN, DefaultPoint, Derailed, LastRelease, Life, PURGE, application, interruption};
+use crate::checks::{Check, removal};
+use crate::cluster;
 use crate::history::{Outcome, history};
 use crate::operations::Report;
 use crate::random::{chance, pick, within};
@@ -77,6 +80,10 @@ impl Life {
         } else if !self.present.services.is_empty() {
             self.present.held_back.clear();
         }
+        // A release that fails has its routes too. Only a fault can keep it from being recorded.
+        let is_recorded = has_succeeded || ending.fault.is_none();
+        let deployed = |site: &Site| vec![site.deployed(&file)];
+        self.expect_routes(Event::Deploy, is_recorded, deployed, &context).await?;
         if self.has_new_release().await {
             let was_saved = ending.fault.is_none() && saver.is_some() && saver != saver_start();
             self.record_deployment(before, &file, has_succeeded, was_saved);
@@ -85,12 +92,8 @@ impl Life {
                 self.last_release = None;
             }
         }
-        let outcome = self.site.deploy(&file, &self.routes().await?, has_succeeded);
-        if let Err(why) = outcome {
-            self.violate(Check::AccessAsModelled, &format!("{why}{context}"));
-        }
         self.file = file;
-        self.verify_access(&context).await
+        Ok(())
     }
 
     /// A good file is deployed, a broken one fails, and `--check` agrees.
@@ -191,7 +194,23 @@ impl Life {
             data: DefaultPoint::Refused,
         });
         self.revisions.clear();
-        self.verify_access("").await
+        self.expect_routes(Event::Down, true, |site| vec![site.down()], "").await
+    }
+
+    /// Removes the project for good. The command can be repeated, whether or not a fault has struck it.
+    pub(super) async fn purge(&mut self) -> Result<(), Derailed> {
+        const LINE: &str = "down --purge --yes";
+        self.step = PURGE;
+        let former = removal::names_of(WIKI).await;
+        let ending = interruption::run(&self.command(WIKI, LINE), self.is_struck(), "").await?;
+        if ending.fault.is_none() {
+            self.require_success(&ending.report)?;
+        }
+        self.succeed(WIKI, LINE).await?;
+        if let Some(former) = former {
+            removal::verify_purged(&cluster::machines(), &former).await;
+        }
+        self.expect_routes(Event::Down, true, |site| vec![site.down()], &ending.context()).await
     }
 
     /// Runs a command that nothing should keep from working.
@@ -201,7 +220,12 @@ impl Life {
         line: &str,
     ) -> Result<Report, Derailed> {
         let report = self.command(project, line).attempt().await;
-        report.result().map(|()| report).map_err(|why| {
+        self.require_success(&report)?;
+        Ok(report)
+    }
+
+    fn require_success(&self, report: &Report) -> Result<(), Derailed> {
+        report.result().map_err(|why| {
             self.violate(Check::ChangeAsModelled, &why);
             Derailed
         })
@@ -260,24 +284,11 @@ impl Life {
         self.expect_no_change("").await
     }
 
-    pub(super) async fn change_route(&mut self) -> Result<(), Derailed> {
-        let url @ (host, _) = (pick(HOSTS), "");
-        if self.site.added.remove(&url) {
-            self.succeed(WIKI, &format!("route rm http://{host}")).await?;
-        } else if !self.routes().await?.has(url) {
-            // A service with a restriction may refuse a route without one.
-            let added =
-                self.command(WIKI, &format!("route add http://{host} site")).attempt().await;
-            self.site.added.extend((added.outcome == Outcome::Done).then_some(url));
-            self.site.forget(url);
-        }
-        self.expect_no_change("").await
-    }
-
     pub(super) async fn deploy_guest(&mut self) -> Result<(), Derailed> {
         fs::write("guest.yaml", file::guest()).expect("it is written");
         self.succeed(GUEST, "deploy -f guest.yaml --wait").await?;
         self.has_guest = true;
+        self.expect_routes(Event::Deploy, true, |site| vec![site.with_guest()], "").await?;
         self.expect_no_change("").await
     }
 

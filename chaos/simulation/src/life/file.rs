@@ -4,15 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use crate::checks::routes::{Guard, Url};
 use crate::machine::containers::UNHEALTHY;
 use crate::projects::PUBLIC_IMAGE;
-use crate::random::{chance, magnitude, pick, try_pick};
+use crate::random::{chance, magnitude, pick, try_pick, within};
 
 pub(super) const WIKI: &str = "wiki";
 /// The project with which the wiki can share its first host.
 pub(super) const GUEST: &str = "blog";
-pub(super) const HOSTS: [&str; 2] = ["wiki.test", "www.test"];
-pub(super) const PATHS: [&str; 2] = ["", "/admin"];
+pub(super) const HOSTS: [&str; 3] = ["wiki.test", "www.test", "alias.test"];
+pub(super) const PATHS: [&str; 4] = ["", "/admin", "/admin/health", "/api"];
+pub(super) const PORTS: [u16; 2] = [7000, 7001];
+pub(super) const HOME: Url = Url::Http(HOSTS[0], "");
+/// The guest's service, and its route.
+pub(super) const POSTS: (Name, Url) = ("posts", Url::Http(HOSTS[0], "/blog"));
+/// The services that can have routes.
+const ROUTED: [Name; 2] = ["site", "panel"];
+/// The service that `forward-auth` asks.
+pub(super) const AUTHENTICATOR: Name = "site";
 /// The service that saves what it has acknowledged only when it is stopped.
 pub(super) const SAVES_ON_EXIT: &str = "store";
 /// The volume that the migration job writes to.
@@ -32,8 +41,8 @@ const OPTIONAL_VOLUMES: [(&str, &str); 2] = [("sql", "index"), ("site", "media")
 const FEW_REDIRECTS: usize = 50;
 
 pub(super) type Name = &'static str;
-/// A host and a path.
-pub(super) type Url = (Name, Name);
+/// The restrictions that a route sets, and with `false` those that it lifts.
+pub(super) type Rule = BTreeMap<Guard, bool>;
 
 /// What a running container shows of its definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,17 +52,10 @@ pub(super) struct Instance {
     pub(super) volumes: BTreeSet<Name>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Guard {
-    Password,
-    Addresses,
-    ForwardAuth,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Route {
     pub(super) service: Name,
-    pub(super) guard: Option<Guard>,
+    pub(super) rule: Rule,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +112,7 @@ pub(super) struct File {
 impl File {
     pub(super) fn first() -> Self {
         let shares_host = chance(0.2);
-        let home = ((HOSTS[0], ""), Route { service: "site", guard: None });
+        let home = (HOME, Route { service: "site", rule: Rule::new() });
         let mut file = Self {
             services: BTreeMap::new(),
             job: chance(0.3).then_some(1),
@@ -130,9 +132,7 @@ impl File {
                 file.services.insert(name, Instance { code: 1, secret, volumes });
             }
         }
-        if chance(0.3) {
-            file.change_route();
-        }
+        (0..pick([0, 0, 1, 2])).for_each(|_| file.change_route());
         file
     }
 
@@ -182,7 +182,7 @@ impl File {
                     volumes.insert(volume);
                 }
             }
-            Change::Route => self.change_route(),
+            Change::Route => (0..within(1..4)).for_each(|_| self.change_route()),
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
@@ -213,30 +213,54 @@ impl File {
         self.services
             .insert(name, Instance { code, secret: None, volumes: own.copied().collect() });
         if name == "panel" {
-            self.routes.insert(
-                (HOSTS[0], PATHS[1]),
-                Route { service: name, guard: Some(Guard::Password) },
-            );
+            let rule = [(Guard::Password, true)].into();
+            self.routes.insert(Url::Http(HOSTS[0], PATHS[1]), Route { service: name, rule });
         }
     }
 
+    /// Deletes a route, or writes one. A host that is shared keeps its front page.
     fn change_route(&mut self) {
-        let url = (pick([HOSTS[0], HOSTS[0], HOSTS[1]]), pick([PATHS[0], PATHS[1], PATHS[1]]));
-        let servers = ["site", "panel"].into_iter().filter(|name| self.services.contains_key(name));
-        let service = try_pick(servers).unwrap_or("site");
-        let guard =
-            pick([None, Some(Guard::Password), Some(Guard::ForwardAuth), Some(Guard::Addresses)]);
-        if self.shares_host && url == (HOSTS[0], "") {
+        let is_fixed = |url: Url| self.shares_host && url == HOME;
+        let deletable = self.routes.keys().copied().filter(|url| !is_fixed(*url));
+        if let Some(url) = try_pick(deletable).filter(|_| chance(0.3)) {
+            self.routes.remove(&url);
             return;
         }
-        if chance(0.7) || self.routes.remove(&url).is_none() {
-            self.routes.insert(url, Route { service, guard });
-        }
+        let url = match within(0..10) {
+            0 | 1 => Url::Tcp(pick(PORTS)),
+            2 | 3 => Url::Http(HOSTS[1], pick([PATHS[0], PATHS[0], PATHS[1]])),
+            _ => Url::Http(HOSTS[0], pick(PATHS)),
+        };
+        let servers = ROUTED.into_iter().filter(|name| self.services.contains_key(name));
+        let service = if is_fixed(url) { "site" } else { pick(servers) };
+        let rule = self.choose_rule(url);
+        self.routes.insert(url, Route { service, rule });
     }
 
-    /// The same application without routes, as it is deployed beside the original.
-    pub(super) fn without_routes(&self) -> Self {
-        Self { routes: BTreeMap::new(), redirects: 0, has_override: false, ..self.clone() }
+    fn choose_rule(&self, url: Url) -> Rule {
+        let Url::Http(_, path) = url else { return Rule::new() };
+        let count = if path.is_empty() { pick([0, 1, 1, 2]) } else { pick([0, 0, 1]) };
+        let mut rule = Rule::from_iter((0..count).map(|_| (pick(Guard::ALL), true)));
+        if !path.is_empty() && chance(0.35) {
+            // Most exceptions are from restrictions that the file has.
+            let used = self.routes.values().flat_map(|route| route.rule.keys());
+            rule.extend(used.filter(|_| chance(0.8)).map(|guard| (*guard, false)));
+        }
+        rule
+    }
+
+    /// Gives it more routes, and mostly a second service for them.
+    pub(super) fn add_routes(&mut self) {
+        if chance(0.7) {
+            let panel = Instance { code: 1, secret: None, volumes: BTreeSet::new() };
+            self.services.entry("panel").or_insert(panel);
+        }
+        (0..within(0..6)).for_each(|_| self.change_route());
+    }
+
+    /// The same application in one small file, as it is deployed beside the original.
+    pub(super) fn for_clone(&self) -> Self {
+        Self { redirects: 0, has_override: false, ..self.clone() }
     }
 
     /// The files of a checkout, by name. Those that end in `.yaml` are merged in their order.
@@ -249,7 +273,7 @@ impl File {
         let mut base = self.clone();
         if self.has_override {
             base.services.values_mut().for_each(|service| service.code = 0);
-            base.routes.values_mut().for_each(|route| route.guard = None);
+            base.routes.values_mut().for_each(|route| route.rule.clear());
             files.insert("production.yaml", self.overrides().to_string());
         }
         files.insert("compose.yaml", base.document().to_string());
@@ -260,8 +284,8 @@ impl File {
     fn overrides(&self) -> Value {
         let service = |(name, own): (&Name, &Instance)| {
             let guarded =
-                self.routes.iter().filter(|(_, it)| it.service == *name && it.guard.is_some());
-            let routes = Vec::from_iter(guarded.map(|(url, route)| self.route(*url, *route)));
+                self.routes.iter().filter(|(_, it)| it.service == *name && !it.rule.is_empty());
+            let routes = Vec::from_iter(guarded.map(|(url, route)| long_form(*url, &route.rule)));
             let environment = json!({"RELEASE": own.code.to_string()});
             (
                 (*name).to_owned(),
@@ -307,7 +331,7 @@ impl File {
             _ => "false",
         };
         let served = self.routes.iter().filter(|(_, route)| route.service == name);
-        let mut routes = Vec::from_iter(served.map(|(url, route)| self.route(*url, *route)));
+        let mut routes = Vec::from_iter(served.map(|(url, route)| self.route(*url, &route.rule)));
         routes.extend((0..self.redirects).filter(|_| name == "site").map(|page| {
             json!({"url": format!("http://old.test/pages/{page}"), "redirect": format!("http://wiki.test/articles/{page}")})
         }));
@@ -323,26 +347,35 @@ impl File {
         service
     }
 
-    fn route(&self, (host, path): Url, route: Route) -> Value {
-        let mut rule = json!({"url": format!("http://{host}{path}")});
-        match route.guard {
-            Some(Guard::Password) => rule["basic-auth"] = json!("staff"),
-            Some(Guard::ForwardAuth) => rule["forward-auth"] = json!("site"),
-            Some(Guard::Addresses) => rule["allow"] = json!(["10.0.0.0/8"]),
-            None if self.shares_host && (host, path) == (HOSTS[0], "") => {
-                rule["share-with"] = json!([GUEST]);
-            }
-            None => return rule["url"].take(),
+    fn route(&self, url: Url, rule: &Rule) -> Value {
+        let mut route = long_form(url, rule);
+        if self.shares_host && url == HOME {
+            route["share-with"] = json!([GUEST]);
+        } else if rule.is_empty() {
+            return route["url"].take();
         }
-        rule
+        route
     }
+}
+
+fn long_form(url: Url, rule: &Rule) -> Value {
+    let mut route = json!({"url": url.to_string()});
+    for (guard, is_set) in rule {
+        route[guard.key()] = match guard {
+            _ if !is_set => json!(false),
+            Guard::Password => json!("staff"),
+            Guard::Addresses => json!(["10.0.0.0/8"]),
+            Guard::ForwardAuth => json!(AUTHENTICATOR),
+        };
+    }
+    route
 }
 
 /// The file of the project that has a path on the wiki's host.
 pub(super) fn guest() -> String {
     let mut posts = container("serve", "posts", 1, "false");
     posts["expose"] = json!([80]);
-    posts["x-flocker"] = json!({"routes": [format!("http://{}/blog", HOSTS[0])]});
+    posts["x-flocker"] = json!({"routes": [POSTS.1.to_string()]});
     json!({"services": {"posts": posts}}).to_string()
 }
 

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::file::{Defect, File, Instance, MIGRATED, Name, SERVICES};
+use super::site::Site;
 
 /// The file that clients write to, in every volume.
 pub(super) const ROW: Name = "row";
@@ -43,8 +44,8 @@ pub(super) struct Moment {
     pub(super) held_back: Services,
     pub(super) job: Option<u32>,
     pub(super) data: Data,
-    /// The routes, each with its service.
-    pub(super) routes: BTreeSet<(String, String)>,
+    /// What its routes may be.
+    pub(super) sites: BTreeSet<Site>,
     /// Whether the release that was wanted then had failed.
     pub(super) follows_failure: bool,
     /// Its volumes that have been removed since.

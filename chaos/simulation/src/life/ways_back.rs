@@ -9,8 +9,10 @@ use super::changes::check_out;
 use super::file::WIKI;
 use super::interruption::{self, Ending};
 use super::model::{Expectation, Moment, volumes_of};
+use super::site::Site;
+use super::situations::Event;
 use super::{DOWN, DefaultPoint, Derailed, GRACE, LastRelease, Life, Step, UNDO, application};
-use crate::checks::{Check, settled};
+use crate::checks::{Check, removal, settled};
 use crate::cluster::{self, within};
 use crate::faults::FULL_DISK;
 use crate::history::{Outcome, history};
@@ -198,14 +200,15 @@ impl Life {
             self.present.job = target.job;
             self.present.follows_failure = false;
         }
-        self.verify_access(&context).await?;
-        let mut kept = target.routes.intersection(&before.routes).filter(|_| has_returned);
-        if let Some((url, _)) = kept.find(|route| !self.present.routes.contains(route)) {
-            self.violate(
-                Check::AccessAsModelled,
-                &format!("the route {url} of both states is gone{context}"),
-            );
-        }
+        let event = if line.starts_with("rollback") { Event::Rollback } else { Event::Restore };
+        let services = BTreeSet::from_iter(target.services.keys().copied());
+        let returned = |site: &Site| {
+            let earlier = target.sites.iter();
+            Vec::from_iter(
+                earlier.flat_map(|it| site.returned(it, &services, event == Event::Restore)),
+            )
+        };
+        self.expect_routes(event, has_returned, returned, &context).await?;
         Ok(self.choose_undo(&ending, before, unreported.map(|(_, moment)| moment)))
     }
 
@@ -312,11 +315,12 @@ impl Life {
 
     pub(super) async fn clone_point(&mut self) -> Result<(), Derailed> {
         let (name, point) = pick(self.points.clone());
-        let file = self.file.without_routes();
+        let file = self.file.for_clone();
         let files = check_out(&file, self.next_number());
         let line = format!("deploy {files} --clone-from {WIKI}@{name} --wait");
         let expectation = Expectation::cloned(&point, &file);
-        self.copy(COPY, &line, &point, &expectation).await
+        let source = Moment { sites: [Site::default().deployed(&file)].into(), ..point };
+        self.copy(COPY, &line, &source, &expectation).await
     }
 
     pub(super) async fn drill(&mut self) -> Result<(), Derailed> {
@@ -351,24 +355,19 @@ impl Life {
         };
         let outcome =
             outcome.map_err(|why| format!("{}: {why}{}", self.step, self.circumstances(source)));
-        if history().judge(Check::WayBackAsModelled, WIKI, outcome)
-            && report.output().contains("'flocker route add'")
-        {
-            self.add_route_to_copy(source).await;
+        let is_copied = history().judge(Check::WayBackAsModelled, WIKI, outcome);
+        if is_copied && source.services.contains_key("site") {
+            let event = if project == COPY { Event::Clone } else { Event::Drill };
+            self.add_route_to_copy(&source.sites, event).await;
         }
-        if report.outcome != Outcome::Refused {
-            self.succeed(COPY, "down --volumes --yes").await?;
-            within(GRACE, settled::is_quiet).await.ok();
+        self.verify_access(" [beside a copy]").await?;
+        // This succeeds even if the copy was refused.
+        let former = removal::names_of(COPY).await;
+        self.succeed(COPY, "down --purge --yes").await?;
+        if let Some(former) = former {
+            removal::verify_purged(&cluster::machines(), &former).await;
         }
+        within(GRACE, settled::is_quiet).await.ok();
         self.expect_no_change("").await
-    }
-
-    /// Follows the advice for seeing a copy in a browser.
-    async fn add_route_to_copy(&self, source: &Moment) {
-        if source.services.contains_key("site") {
-            let added = self.command(COPY, "route add http://copy.test site").attempt().await;
-            let outcome = added.result().map_err(|why| format!("{}: the advised {why}", self.step));
-            history().judge(Check::AdviceWorks, WIKI, outcome);
-        }
     }
 }

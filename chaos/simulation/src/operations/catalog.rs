@@ -43,7 +43,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("isolated clone", "deploy --clone-from shop"),
     operation("down", "-p down").after(&["deploy"]).promises(|it| Some(Promise::Stopped(it.service))),
     operation("down with volumes", "-p down --volumes --yes").after(&["deploy"]),
-    operation("purge", "-p down --volumes --purge --yes").after(&["deploy"]),
+    operation("purge", "-p down --purge --yes").after(&["deploy"]).promises(|it| Some(Promise::Stopped(it.service))),
     operation("stop", "-p stop").promises(|it| Some(Promise::Stopped(it.service))),
     operation("start", "-p start").after(&["stop"]),
     operation("restart", "-p restart").promises(|it| Some(Promise::Restarted(it.service))),

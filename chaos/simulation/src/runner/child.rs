@@ -57,6 +57,7 @@ fn finish(history: &History) -> ! {
         steps: history.steps.clone(),
         verdicts: history.verdicts.clone(),
         violations: history.violations.clone(),
+        situations: history.situations.iter().map(|name| (*name).to_owned()).collect(),
         ..Report::default()
     };
     for action in &history.actions {

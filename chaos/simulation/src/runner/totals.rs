@@ -21,6 +21,7 @@ pub(super) struct Report {
     pub(super) coverage: BTreeMap<String, Coverage>,
     /// The steps at which a fault has struck each of the model's commands.
     pub(super) interruptions: BTreeMap<String, BTreeSet<usize>>,
+    pub(super) situations: Vec<String>,
 }
 
 /// How often an operation, a fault or a probe has occurred.
@@ -41,6 +42,8 @@ pub(super) struct Totals {
     verdicts: BTreeMap<Check, Verdicts>,
     coverage: BTreeMap<String, Coverage>,
     interruptions: BTreeMap<String, BTreeSet<usize>>,
+    /// How many seeds have met each situation.
+    situations: BTreeMap<String, usize>,
     /// The seeds that have found each known fault.
     known: BTreeMap<String, Vec<u64>>,
 }
@@ -58,6 +61,9 @@ impl Totals {
         }
         for (name, steps) in &report.interruptions {
             self.interruptions.entry(name.clone()).or_default().extend(steps);
+        }
+        for name in &report.situations {
+            *self.situations.entry(name.clone()).or_default() += 1;
         }
         for (check, own) in &report.verdicts {
             let sum = self.verdicts.entry(*check).or_default();
@@ -84,6 +90,7 @@ impl Totals {
             for (name, steps) in &self.interruptions {
                 println!("{name:32} interrupted at the steps {steps:?}");
             }
+            has_passed &= self.print_situations(arguments.model);
             has_passed &= self.print_verdicts(arguments.model);
         }
         for (name, seeds) in &self.known {
@@ -114,6 +121,19 @@ impl Totals {
             println!(
                 "{name:32} {begun:5} {succeeded:10} {beside_operation:20} {beside_fault:15}{mark}"
             );
+        }
+        is_complete
+    }
+
+    /// Returns whether each situation has occurred. Only a run of the model has enough sequences to require that.
+    fn print_situations(&self, is_model: bool) -> bool {
+        println!("\n{:56} seeds", "routes were compared after");
+        let mut is_complete = true;
+        for name in life::situations::names() {
+            let seeds = self.situations.get(name).copied().unwrap_or_default();
+            let mark = if is_model && seeds == 0 { "  NOT COVERED" } else { "" };
+            is_complete &= mark.is_empty();
+            println!("{name:56} {seeds:5}{mark}");
         }
         is_complete
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use flocker::api::{Availability, Liveness, ProblemKind};
 
-use crate::checks::expected;
 use crate::checks::settled::{members, problems, status};
+use crate::checks::{expected, removal, routes};
 use crate::cluster;
 use crate::history::history;
 use crate::operations::Command;
@@ -37,7 +37,11 @@ pub(super) async fn run(projects: &[&'static str]) -> Result<(), String> {
         }
     }
     if history().actions.iter().any(|action| action.project == COPY) {
-        command(COPY, "down --volumes --yes").await.ok();
+        let former = removal::names_of(COPY).await;
+        let is_purged = command(COPY, "down --purge --yes").await.is_ok();
+        if let Some(former) = former.filter(|_| is_purged) {
+            removal::verify_purged(&members, &former).await;
+        }
     }
     for project in projects {
         let was_stopped = servers(project).any(expected::may_be_down);
@@ -56,6 +60,9 @@ pub(super) async fn run(projects: &[&'static str]) -> Result<(), String> {
         };
         if let Some(service) = servers(project).find(|service| !runs(*service)) {
             return Err(format!("{service} does not run as deployed"));
+        }
+        if *project == SHOP {
+            routes::verify_deployed(&members, &release).await;
         }
     }
     Ok(())
