@@ -1,9 +1,7 @@
 //! A restriction covers the longer paths, and the host names that commands add.
 
-use flocker_routes_core::inheritance::newly_restricted;
-
 use super::lifetime::{file, in_force, run};
-use crate::agent::wiring::testing::{TestCluster, name};
+use crate::agent::wiring::testing::TestCluster;
 use crate::api::Operations as _;
 
 const SITE: &str = "{url: http://a.x, allow: 10.0.0.1}";
@@ -77,14 +75,4 @@ async fn a_rollback_after_down_does_not_bring_an_exception_back() {
     run(&cluster, "down -p test --yes").await;
     run(&cluster, "rollback --all --to 1 -p test --yes").await;
     assert_eq!(in_force(&cluster), "a.x/ restricted, a.x/health restricted");
-}
-
-#[tokio::test]
-async fn the_rules_of_release_0_5_tell_which_routes_will_inherit() {
-    let cluster = TestCluster::with_containers(1).await;
-    cluster.up(&file(&[("web", SITE)])).await;
-    let rules = cluster.nodes[0].api.status_report().await.unwrap().route_rules;
-    let urls = ["http://a.x", "http://a.x/api", "http://b.x/api", "tcp://:7000"];
-    let routes = urls.map(|url| (url.to_owned(), name("web"))).into();
-    assert_eq!(newly_restricted(&routes, &rules), ["http://a.x/api"]);
 }
