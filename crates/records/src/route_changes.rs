@@ -8,7 +8,7 @@ use flocker_gossip::map::{Annotation, MapView};
 use flocker_manifest::route::rules::url;
 use flocker_model::{ProjectSpec, RouteSpec, ServiceSpec};
 use flocker_routes_core::review::review;
-pub use flocker_routes_core::review::{Authority, last_restriction, without_earlier_lifts};
+pub use flocker_routes_core::review::{Authority, with_last_restrictions, without_earlier_lifts};
 use flocker_routes_core::sites::Sites;
 
 use crate::annotations::{ROUTE_FROM_FILE, ROUTE_RULE};

@@ -7,7 +7,7 @@ use flocker_gossip::map::MapView;
 use flocker_manifest::route::rules::{Address, Rules, has_own_rule, needs_rule, url};
 use flocker_plan::model;
 use flocker_records::annotations::ROUTE_RULE;
-use flocker_records::route_changes::{last_restriction, without_earlier_lifts};
+use flocker_records::route_changes::{with_last_restrictions, without_earlier_lifts};
 
 use crate::definitions::{Definitions, Route};
 
@@ -78,9 +78,7 @@ impl Definitions {
             let released = rules.clone();
             for (url, rule) in &mut rules.0 {
                 *rule = without_earlier_lifts(&all, url, rule);
-                if let Some(last) = last_restriction(&stored, url).filter(|_| rule.restricts()) {
-                    *rule = rule.restricted_like(last);
-                }
+                *rule = with_last_restrictions(&stored, url, rule);
             }
             if rules != released && !kept.contains(name) {
                 rules.store(&mut service.spec.engine);

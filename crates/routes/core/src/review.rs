@@ -116,9 +116,31 @@ fn restriction_around<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Rule
 }
 
 /// The restriction that the stored rules have for a URL.
-pub fn last_restriction<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Rule> {
+fn last_restriction<'s>(stored: &'s StoredRules, url: &str) -> Option<&'s Rule> {
     let own = stored.get(url).map(|own| &own.rule);
     own.or_else(|| restriction_around(stored, url)).filter(|rule| rule.restricts())
+}
+
+/// A restricting rule that returns with a rollback or a restore, with the restrictions that its URL had last. If those
+/// are from a route above it, they replace only restrictions of the same kind. It inherits the rest, and keeps its own.
+pub fn with_last_restrictions(stored: &StoredRules, url: &str, rule: &Rule) -> Rule {
+    let Some(last) = last_restriction(stored, url).filter(|_| rule.restricts()) else {
+        return rule.clone();
+    };
+    if stored.contains_key(url) {
+        return rule.restricted_like(last);
+    }
+    let mut rule = rule.clone();
+    rule.basic_auth = rule.basic_auth.take().map(|own| last.basic_auth.clone().unwrap_or(own));
+    if rule.forward_auth.is_some() && last.forward_auth.is_some() {
+        rule.forward_auth.clone_from(&last.forward_auth);
+        rule.trusted_proxies.clone_from(&last.trusted_proxies);
+    }
+    if !rule.allow.is_empty() && !last.allow.is_empty() {
+        rule.allow.clone_from(&last.allow);
+        rule.trusted_proxies.clone_from(&last.trusted_proxies);
+    }
+    rule
 }
 
 /// A rule that returns with a rollback or a restore. Below a stored restriction, it lifts only what its URL lifted last.

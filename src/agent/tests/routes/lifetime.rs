@@ -207,3 +207,44 @@ async fn a_route_that_is_added_below_a_restriction_inherits_it() {
     assert!(said.contains("http://a.x/admin/log is restricted: allow"), "{said}");
     assert_eq!(in_force(&cluster), "a.x/, a.x/admin restricted, a.x/admin/log restricted");
 }
+
+#[tokio::test]
+async fn a_rollback_after_down_brings_back_only_the_added_routes_that_were_not_removed() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(&file(&[("web", "")])).await;
+    run(&cluster, "route add http://kept.x web").await;
+    run(&cluster, "route add http://removed.x web").await;
+    cluster.up(&file(&[("web", "http://a.x")])).await;
+    run(&cluster, "route rm http://removed.x").await;
+    run(&cluster, "down -p test --yes").await;
+    run(&cluster, "rollback --all -p test --yes").await;
+    let listed = run(&cluster, "route ls").await;
+    assert!(listed.contains("kept.x") && !listed.contains("removed.x"), "{listed}");
+}
+
+#[tokio::test]
+async fn a_route_that_returns_below_another_kind_of_restriction_has_both() {
+    let cluster = TestCluster::with_containers(1).await;
+    let log = "http://a.x, {url: http://a.x/admin/log, forward-auth: auth}";
+    cluster.up(&file(&[("web", log), ("auth", "")])).await;
+    cluster.up(&file(&[("web", &format!("http://a.x, {ADMIN}")), ("auth", "")])).await;
+    run(&cluster, "down -p test --yes").await;
+    run(&cluster, "rollback --all --to 1 -p test --yes").await;
+    let rules = cluster.nodes[0].api.status_report().await.unwrap().route_rules;
+    let rule = &rules["http://a.x/admin/log"];
+    assert!(rule.forward_auth.is_some() && !rule.allow.is_empty(), "{rule}");
+}
+
+#[tokio::test]
+async fn every_added_host_gets_what_its_service_inherits() {
+    let cluster = TestCluster::with_containers(1).await;
+    let api = "{url: http://z.x/api, forward-auth: auth}";
+    let front = "{url: http://z.x, allow: 10.0.0.1}";
+    cluster.up(&file(&[("front", front), ("web", api), ("auth", "")])).await;
+    run(&cluster, "route add http://a.x web").await;
+    run(&cluster, "route add http://b.x web").await;
+    let rules = cluster.nodes[0].api.status_report().await.unwrap().route_rules;
+    for url in ["http://a.x/api", "http://b.x/api"] {
+        assert!(rules[url].forward_auth.is_some() && !rules[url].allow.is_empty(), "{url}");
+    }
+}

@@ -248,8 +248,8 @@ impl Sites<'_> {
             let of_file = self.entries().filter(|own| own.spec.service == service && !own.is_added);
             let in_effect =
                 of_file.filter_map(|own| Some((own.address, hierarchy.in_effect(own.address)?)));
-            let rules = BTreeMap::from_iter(outlived.chain(in_effect));
-            self.copy_restrictions(entry, rules.into_iter(), all);
+            // The first rule for a path counts. A stored one may be another added host's copy, which inherits nothing.
+            self.copy_restrictions(entry, in_effect.chain(outlived), all);
         }
     }
 

@@ -216,10 +216,12 @@ fn keep_settings(view: &MapView, wanted: &mut Definitions, present: &Definitions
     }
     wanted.secrets.retain(|name, secret| !secret.is_revoked(view, name));
     wanted.project.secrets.extend(present.project.secrets.clone());
-    // The routes of a service that was removed return with it.
+    // The routes of a service that was removed return with it. But `down` has kept those that were added and
+    // not removed since.
+    let is_down = present.services.is_empty();
     wanted.routes.retain(|_, own| {
         own.is_from_file
-            || !present.services.contains_key(&own.service)
+            || (!is_down && !present.services.contains_key(&own.service))
             || present.routes.contains_key(&own.spec.key.to_string())
     });
     // A route that a file has taken over since stays the file's.
