@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # What needs the speed of the optimised binary, or takes too long for CI. As root.
 
-groups['nightly']='release package agents deadlines storage docker containerd_store compose_behaviour etcd upgrade nemesis doc macos'
+groups['nightly']='release package agents deadlines storage docker containerd_store compose_behaviour private_values etcd upgrade nemesis doc macos'
 
 # The last crates of the optimised build leave a core idle, which the build of the tests uses.
 step_release() {
@@ -89,6 +89,11 @@ step_compose_behaviour() {
   scripts/compose-conformance "$compose_files" --plan --at-least 64 --flocker "$FLOCKER_BIN"
 }
 
+step_private_values() {
+  need_release
+  need_backup_tools
+  scripts/checks/private-values
+}
 step_etcd() {
   need_release
   scripts/checks/members etcd 1
