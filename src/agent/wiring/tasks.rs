@@ -104,7 +104,7 @@ impl Agent {
             self.hold_edits_until_synchronised();
         }
         self.spawn_api(socket, (options.bind, tls), Arc::new(operations));
-        telemetry::spawn(supervisor, cx, options.metrics, diagnosis::mesh_status);
+        telemetry::spawn(supervisor, cx, options.metrics, |cx| diagnosis::mesh_status(cx, None));
         if let Some(pool) = self.pool.clone().filter(|_| !options.witness) {
             maintenance::pool::spawn(supervisor, cx, pool);
         }
