@@ -175,15 +175,19 @@ impl Site {
     /// Those, and the ones that it inherits or that have outlived its routes.
     fn sources(&self) -> Sources {
         let mut sources = self.file_sources();
-        for (url, last) in &self.lasting {
-            if last.service == MAIN && restricts(&last.rule) && !self.is_under_added(*url) {
-                sources.insert(*url, guards_of(&last.rule));
-            }
-        }
+        let lasting = self.lasting.iter().filter(|(_, last)| last.service == MAIN);
+        let lasting = lasting.filter(|(_, last)| restricts(&last.rule));
+        let lasting = lasting.map(|(url, last)| (*url, guards_of(&last.rule)));
+        let (mut copies, own): (Sources, Sources) =
+            lasting.partition(|(url, _)| self.is_under_added(*url));
+        sources.extend(own);
         for (url, _) in self.routes.iter().filter(|(_, service)| **service == MAIN) {
             sources.insert(*url, inherited(*url, |at| self.written(at)));
         }
         sources.retain(|_, guards| !guards.is_empty());
+        // What an added host has got counts only once its origin is gone.
+        copies.retain(|url, _| on_path(&sources, *url, None).is_empty());
+        sources.extend(copies);
         sources
     }
 
@@ -299,7 +303,7 @@ impl Site {
     }
 
     /// After a rollback or a restore to an earlier state with these services. A route that `route rm` had removed
-    /// from that release may return or not.
+    /// from that release may return or not, and so may one whose URL another service keeps.
     pub(super) fn returned(
         &self,
         earlier: &Self,
@@ -325,15 +329,19 @@ impl Site {
             }
         }
         base.rules.retain(|(service, _), _| services.contains(service));
-        base.routes.retain(|url, service| is_kept(*url, service));
+        base.routes.retain(|url, service| is_kept(*url, service) && services.contains(*service));
         let once_added = earlier.added.iter().copied().filter(|url| !is_kept(*url, MAIN));
         base.added.extend(once_added.clone().filter(|_| is_restore));
 
         let mut all = Vec::new();
-        for routes in [&earlier.released, &earlier.routes] {
+        let choices = [&earlier.released, &earlier.routes].map(|it| [(it, true), (it, false)]);
+        for (routes, prefers_present) in choices.into_iter().flatten() {
             let mut next = base.clone();
             let returning = routes.iter().filter(|(url, service)| !is_kept(**url, service));
             next.routes.extend(returning.map(|(url, service)| (*url, *service)));
+            if prefers_present {
+                next.routes.extend(base.routes.clone());
+            }
             next.routes.retain(|_, service| services.contains(*service));
             let mut contested = next.added.clone();
             contested.retain(|url| next.routes.contains_key(url));
