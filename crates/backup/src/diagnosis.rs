@@ -8,6 +8,7 @@ use flocker_api::{BackupRepository, BackupStatus, Severity};
 use flocker_base::clock::millis;
 use flocker_base::{Name, WallTime};
 use flocker_documents::finding::{Finding, Kind, Plural};
+use flocker_engine::stored_failure;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::local_data;
@@ -42,7 +43,7 @@ pub fn status(view: &MapView, now: WallTime) -> BackupStatus {
         row.bytes = row.age_ms.map(|_| record.bytes);
         row.overdue = status.enabled
             && Schedule::new(subject, policy.every(), settings.since).is_overdue(&record, now);
-        row.error = record.backup.last_failure.map(|(_, why)| why);
+        row.error = record.backup.last_failure.map(|(_, why)| stored_failure(&why));
         row.checked_ms_ago = record.upkeep.last_success.map(age);
         row.check_error = record.upkeep.last_failure.map(|(_, why)| why);
         status.repositories.push(row);
@@ -77,7 +78,8 @@ fn by_project(view: &MapView) -> BTreeMap<Name, Vec<Record>> {
 
 fn inconsistency(records: &[Record]) -> Option<String> {
     records.iter().find_map(|record| {
-        Some(format!("volume {}: {}", record.name.as_ref()?, record.inconsistency.as_ref()?))
+        let why = stored_failure(record.inconsistency.as_ref()?);
+        Some(format!("volume {}: {why}", record.name.as_ref()?))
     })
 }
 

@@ -72,6 +72,7 @@ cfg_if::cfg_if! {
         pub use flocker_network::kernel::netlink;
         pub use group::ProcessGroup;
         pub use record::boot_id;
+        pub use withheld::stored_failure;
         // The name of the first release.
         pub use foreign_containers as outsiders;
     }
@@ -420,6 +421,16 @@ pub trait Engine: Send + Sync {
 
     /// What the service has said here, of all its starts, as far as it is kept. Nothing if it never ran here.
     async fn logs(&self, service: ServiceId, query: LogQuery) -> mpsc::Receiver<io::Result<Bytes>>;
+
+    /// Writes what a failed command has printed to the service's log, and returns what an error may say of it.
+    fn withhold(
+        &self,
+        _service: ServiceId,
+        step: &str,
+        _output: &flocker_base::Private<String>,
+    ) -> String {
+        step.to_owned()
+    }
 
     /// Removes the logs of services that are not among these, if nobody has written to them for seven days. Blocks:
     /// for a thread that may.

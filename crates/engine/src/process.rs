@@ -15,7 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::sync::locked as lock;
-use flocker_base::{Clock, ServiceId, WallTime};
+use flocker_base::{Clock, Private, ServiceId, WallTime};
 use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -32,7 +32,7 @@ use super::server::Server;
 use super::watch::Running;
 use super::{
     Attached, CheckState, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery,
-    Order, Stats, Stop, mark,
+    Order, Stats, Stop, mark, withheld,
 };
 
 mod adopt;
@@ -462,8 +462,7 @@ impl Engine for ProcessEngine {
             }
         };
         ran.map_err(|reason| {
-            let (command, log) =
-                (flocker_base::Private::new(command.join(" ")), self.log_path(service));
+            let (command, log) = (Private::new(command.join(" ")), self.log_path(service));
             EngineError::Command { command, reason, log }
         })
     }
@@ -486,6 +485,13 @@ impl Engine for ProcessEngine {
         let (journal, now) = (self.inner.journal(service), self.inner.clock.wall());
         self.carry(log::send(journal, (query, false), now, pieces, |piece| piece));
         reader
+    }
+
+    fn withhold(&self, service: ServiceId, step: &str, output: &Private<String>) -> String {
+        match log::open(&self.log_path(service)) {
+            Ok(mut file) => withheld::log(step, output, &mut file),
+            Err(_) => withheld::log(step, output, &mut io::sink()),
+        }
     }
 
     fn remove_logs(&self, known: &BTreeSet<ServiceId>, now: WallTime) {

@@ -22,6 +22,7 @@ mod previews;
 mod routes;
 mod streams;
 mod subjects;
+mod values;
 
 /// An administrator has deployed it. No word with `other` in it may reach a token of `shop`.
 const OTHER: &str = "

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flocker_api::{ApiError, ErrorCode};
-use flocker_base::{Head, VolumeId};
+use flocker_base::{Head, Private, VolumeId};
 use flocker_engine::exec::{Order, Output};
 use flocker_engine::{Ended, EngineError};
 use flocker_gossip::map::Annotation;
@@ -58,7 +58,13 @@ async fn run_script(cx: &Context, replica: &ServiceSpec, action: &str) -> Result
                 Some(Output::Out(bytes)) => output.extend_from_slice(&bytes),
                 Some(Output::Err(bytes)) => errors.extend_from_slice(&bytes),
                 Some(Output::Ended(Ended::Code(0))) => return Ok(text(&output)),
-                Some(Output::Ended(how)) => return Err(format!("{} ({how})", text(&errors))),
+                // The state is asked for all the time, and would fill the log.
+                Some(Output::Ended(how)) if action == "state" => return Err(how.to_string()),
+                Some(Output::Ended(how)) => {
+                    let step = format!("the database's client failed ({how})");
+                    let why = cx.engine.withhold(replica.id, &step, &Private::new(text(&errors)));
+                    return Err(format!("{why}; see the service's log"));
+                }
                 Some(Output::Lost(why)) => return Err(why),
                 None => return Err("its container has stopped".to_owned()),
             }

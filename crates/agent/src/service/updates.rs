@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, ServiceId, VolumeId};
-use flocker_engine::docker;
+use flocker_engine::{docker, stored_failure};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{
     FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
@@ -104,6 +104,7 @@ fn failures(
                 (update, "service.update-paused", "is paused", failure?)
             }
         };
+        let why = stored_failure(why);
         let text = format!("the update of service {} failed and {what}: {why}", service.name);
         Some(((service.id, update.id), service, (kind, text)))
     })

@@ -14,6 +14,7 @@ use flocker_access::owners::Owners;
 use flocker_api::{EventEntry, EventList, ServiceFailure};
 use flocker_base::sync::locked;
 use flocker_base::{Clock, Name, ServiceId, WallTime, durable};
+use flocker_engine::stored_failure;
 use flocker_gossip::membership::{Event, EventKind};
 use flocker_gossip::model::ServiceSpec;
 use tokio::sync::{broadcast, watch};
@@ -81,7 +82,11 @@ impl EventLog {
         let read = File::open(&file).map(|it| BufReader::new(it.take(MAX_FILE))).ok();
         let ring: Option<VecDeque<EventEntry>> =
             read.and_then(|it| serde_json::from_reader(it).ok());
-        let ring = ring.unwrap_or_default();
+        let mut ring = ring.unwrap_or_default();
+        // Release 0.5 stored no project.
+        for event in ring.iter_mut().filter(|event| event.project.is_none()) {
+            event.text = stored_failure(&event.text);
+        }
         let loaded = ring.back().map_or(0, |it| it.sequence);
         let (newest, saved) = (watch::Sender::new(loaded), loaded.into());
         let (ring, file) = (ring.into(), Some(file));

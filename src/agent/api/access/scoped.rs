@@ -89,11 +89,9 @@ impl Scoped {
         Box::pin(images::admit(&self.cx, &self.rights, request)).await
     }
 
-    /// A service's private values are for a token that could also enter it.
-    fn may_see_values(&self, service: &Name) -> bool {
-        let project = self.visible().service(service);
-        project
-            .is_ok_and(|project| self.check(|admission| admission.check_deployed(&project)).is_ok())
+    /// A project's private values are for a token that could also enter its services.
+    fn may_see_values(&self, project: &Name) -> bool {
+        self.check(|admission| admission.check_deployed(project)).is_ok()
     }
 
     fn refusal<T>(&self) -> Result<T, ApiError> {
@@ -322,8 +320,10 @@ impl Operations for Scoped {
                 text: "there is no service".to_owned(),
             }));
         }
-        let shows_values =
-            matches!(&request, ServiceRequest::Show { service } if self.may_see_values(service));
+        let shows_values = match &request {
+            ServiceRequest::Show { service } => self.may_see_values(&visible.service(service)?),
+            _ => false,
+        };
         let mut reply = self.inner.service(request, progress).await?.hidden_unless(shows_values);
         if let ServiceReply::Stats(stats) = &mut reply {
             stats.instances.retain(|instance| visible.has_service(&instance.service));
@@ -337,8 +337,7 @@ impl Operations for Scoped {
     }
 
     async fn revisions(&self, service: Name) -> Result<RevisionList, ApiError> {
-        self.visible().service(&service)?;
-        let shows_values = self.may_see_values(&service);
+        let shows_values = self.may_see_values(&self.visible().service(&service)?);
         Ok(self.inner.revisions(service).await?.hidden_unless(shows_values))
     }
 
@@ -440,7 +439,11 @@ impl Operations for Scoped {
         progress: Sender<Progress>,
     ) -> Result<VolumeReply, ApiError> {
         self.admit_volume(&mut request).await?;
-        self.inner.volume(request, progress).await
+        let shows_values = match &request {
+            VolumeRequest::Show { volume } => self.may_see_values(&self.visible().volume(volume)?),
+            _ => false,
+        };
+        Ok(self.inner.volume(request, progress).await?.hidden_unless(shows_values))
     }
 
     async fn edit_volume(

@@ -296,6 +296,18 @@ async fn another_checkout_does_not_erase_the_files_of_a_bind_mount() {
 }
 
 #[tokio::test]
+async fn a_refusal_does_not_name_the_program_of_a_process() {
+    let process =
+        "services: {app: {command: [hunter2], volumes: ['data:/data']}}\nvolumes: {data: }";
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.try_up_as("test", process, |_| {}).await.expect("deploys");
+    let container = file("image: shop,", "'data:/data'", "data: ");
+    let error =
+        cluster.try_up_from("test", "/shop", &container, |_| {}).await.expect_err("refused");
+    assert!(error.message.ends_with("would run another program on its data"), "{error:?}");
+}
+
+#[tokio::test]
 async fn another_application_does_not_get_a_projects_data_unless_it_is_adopted() {
     let application = |image: &str| file(&format!("image: '{image}',"), "'data:/data'", "data: ");
     let cluster = deployed(1, &application("wiki:1")).await;

@@ -23,6 +23,9 @@ pub struct Fingerprint {
     /// A hash of its command and variables.
     settings: u64,
     has_volume: bool,
+    /// The program of a process is a part of its command, which is private.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_process: bool,
 }
 
 impl Fingerprint {
@@ -39,7 +42,12 @@ impl Fingerprint {
         for word in command.iter().chain(variables.flat_map(|(name, value)| [name, value])) {
             hasher.update(word.as_bytes()).update(&[0]);
         }
-        Self { program, settings: number_of(&hasher.finalize()), has_volume }
+        Self {
+            program,
+            settings: number_of(&hasher.finalize()),
+            has_volume,
+            is_process: image.is_none(),
+        }
     }
 
     fn of_service(service: &ServiceSpec) -> Self {
@@ -78,13 +86,10 @@ pub fn check(
     };
     let replaced = with_data().find(|(_, old, new)| old.program != new.program);
     let replaced = replaced.map(|(key, old, new)| {
-        let is_container = |draft: &ServiceDraft| draft.engine.container().is_some();
-        // The program of a process is a part of its command, which is private.
-        if project.deployment.services.iter().any(|draft| draft.name == *key && is_container(draft))
-        {
-            format!("service {key} would run {} on the data of {}", new.program, old.program)
-        } else {
+        if old.is_process || new.is_process {
             format!("service {key} would run another program on its data")
+        } else {
+            format!("service {key} would run {} on the data of {}", new.program, old.program)
         }
     });
     let why = match history.directory.as_deref().zip(directory) {

@@ -155,7 +155,7 @@ fn entry(point: &RestorePoint, is_held: impl Fn(VolumeId, Guid) -> bool) -> Poin
         cause: point.cause.as_str().to_owned(),
         release: point.release,
         consistent: point.is_consistent(),
-        reason: point.reason(),
+        reason: point.reason().as_deref().map(flocker_engine::stored_failure),
         pause_us: point.pause_us,
         volumes: point.volumes.iter().map(|volume| volume.name.clone()).collect(),
         missing: missing.map(|volume| volume.name.clone()).collect(),
