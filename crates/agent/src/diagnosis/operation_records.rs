@@ -16,7 +16,7 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
             let mut finding = Finding::warning(id, format!("the {} is unfinished", record.title()))
                 .detail(&format!(" (begun by {by}, interrupted on {node} at '{step}')"));
             if let Some(error) = &record.error {
-                finding = finding.reason(error);
+                finding = finding.reason(&flocker_engine::stored_failure(error));
             }
             found.push(finding.command(command.clone()));
         } else {
