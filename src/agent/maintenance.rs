@@ -80,6 +80,10 @@ pub(crate) async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()>
 
 /// Has the logs go of services that were removed long ago.
 async fn clear_logs(cx: &Arc<Context>) {
+    // A removed node has erased its services' records, and keeps their logs.
+    if cx.removed.is_set() {
+        return;
+    }
     let known = cx.map_view().services().map(|service| service.spec.id).collect();
     let (engine, now) = (cx.engine.clone(), cx.clock.wall());
     let cleared = spawn_blocking(move || engine.remove_logs(&known, now)).await;

@@ -100,6 +100,10 @@ async fn has_erased(mesh: &Mesh, gone: usize, former: &NodeIdentity) -> Result<(
     let into = directory.path().join("export");
     let request = ExportRequest { volume: Name::new(VOLUME)?, branch: None, into };
     node.client().export(&request, |_| {}).await.context("its volume is not readable")?;
+    let archive = directory.path().join("export.tar").display().to_string();
+    node.run(&["volume", "export", VOLUME, "--tar", &archive]).await.context("no archive")?;
+    let writable = std::fs::read_dir(node.state_dir().join("promoted"))?.count();
+    ensure!(writable == 0, "its latest writes were not saved as a branch");
     Ok(())
 }
 

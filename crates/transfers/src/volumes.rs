@@ -1,7 +1,7 @@
 //! `volume import` and `volume export`, between any node's volume and any machine's files.
 
 use flocker_agent::catalog::browse::find;
-use flocker_agent::context::lookup::find_volume;
+use flocker_agent::context::lookup::{find_volume, require_member};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::Name;
 use flocker_protocol::messages::{
@@ -100,7 +100,9 @@ impl Coordinator {
     ) -> Result<Transferred, ApiError> {
         let (cx, listed) = (self.cx.clone(), find_volume(&self.cx, volume)?);
         let (id, volume) = (listed.spec.id, listed.spec.name.clone());
-        let (holder, chosen) = match (master(&cx, id), &snapshot) {
+        // A removed node's map may still name it as the master, but it can take no snapshot.
+        let current_master = require_member(&cx).and_then(|()| master(&cx, id));
+        let (holder, chosen) = match (current_master, &snapshot) {
             (Ok(master), None) => (master, None),
             (master, _) => {
                 let found =

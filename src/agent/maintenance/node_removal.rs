@@ -11,6 +11,7 @@ use flocker_agent::node::erasure::FormerCluster;
 use flocker_agent::node::removed::{Erasure, Refused};
 use flocker_agent::node::state_dir::StateDir;
 use flocker_agent::state::events::About;
+use flocker_agent::volume::executor::keep_all_unreplicated;
 use flocker_base::{Clock, StoreId};
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::{Edit, MapView, NodeChange};
@@ -98,6 +99,10 @@ pub(crate) async fn run(this: Arc<NodeRemoval>, stop: CancellationToken) -> anyh
             wind_down(cx).await;
         }
         if let Some(erasure) = erasure {
+            // Only then is it certain that nothing writes to a volume.
+            if erasure == Erasure::Done {
+                Box::pin(keep_all_unreplicated(cx)).await;
+            }
             report(cx, erasure);
         }
         this.drop_removed(&view)?;

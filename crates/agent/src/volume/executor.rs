@@ -93,6 +93,19 @@ async fn take_vote(cx: &Context, volume: &VolumeSpec) -> Result<(), StepError> {
     Ok(())
 }
 
+/// Saves a removed node's writes since each volume's last snapshot as a branch, so that they can be exported.
+/// No service may be running.
+pub async fn keep_all_unreplicated(cx: &Arc<Context>) {
+    let view = cx.map_view();
+    for listed in view.volumes() {
+        let volume = &listed.spec;
+        let Some(epoch) = cx.volumes.promoted.epoch(volume.id) else { continue };
+        if let Err(error) = Box::pin(keep_unreplicated(cx, volume, epoch)).await {
+            tracing::warn!(volume = %volume.name, %error, "cannot save the latest writes as a branch");
+        }
+    }
+}
+
 /// Keeps what is on this copy alone as a branch, and makes it a replica.
 async fn keep_unreplicated(
     cx: &Arc<Context>,
