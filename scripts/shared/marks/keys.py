@@ -65,7 +65,6 @@ RUNNING = [
     Key("healthcheck.test", ["CMD", "sh", "-c", 'echo "$0" >/tmp/checked', "%"]),
     Key("logging.options.tag", beside={"logging.driver": "json-file"}),
     Key("working_dir", "/%", {"expose": [80], "x-flocker.routes[]": "http://shop.test"}),
-    Key("hostname"),
     Key("domainname"),
     Key("dns_search[]"),
     Key("dns_opt[]"),
@@ -168,7 +167,7 @@ PRIVATE = [*RUNNING, *BUILT, *FAILING, *DOUBTFUL, *MEMBERS, *UNAVAILABLE, *PLANN
 NAMES = """
 /name /services.it.extends.service /volumes.it.name /networks.it.name /secrets.it.name /configs.it.name /volumes.it.driver
 /networks.it.driver /secrets.it.driver /secrets.it.template_driver /volumes.it.x-flocker.writer image platform build.tags[]
-build.platforms[] container_name profiles[] links[] external_links[] volumes_from[] depends_on[] network_mode cap_add[] cap_drop[]
+build.platforms[] container_name hostname profiles[] links[] external_links[] volumes_from[] depends_on[] network_mode cap_add[] cap_drop[]
 networks.default.aliases[] networks.default.interface_name secrets[].source configs[].source volumes[].source ports[].name
 ports[].app_protocol x-flocker.certificate x-flocker.ssh-key x-flocker.member-of x-flocker.primary.name
 """

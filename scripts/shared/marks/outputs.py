@@ -38,7 +38,7 @@ rollback -p broken --all --dry-run; volume rm data --dry-run; snapshot rm data b
 # These give an owner the values, and nobody else.
 SHOWING = lines("""
 deploy --plan --adopt --show-values -f ../old/compose.yaml; service show web --show-values; rollback web --list --show-values
-volume show data --show-values; logs -p broken; service logs -p broken command-exits; compose logs -p broken
+volume show data --show-values; logs -p broken; service logs -p broken command-exits; compose -f ../broken/compose.yaml logs
 ps --all; compose ps --no-trunc; top web; compose top web; exec -T web env; service exec -T web env; compose exec -T web env
 run --rm -T --no-deps --entrypoint env built; compose run --rm -T --no-deps --entrypoint env built
 cp web:/given/inline -; compose cp web:/given/inline -
@@ -52,19 +52,22 @@ CHANGING = lines("""
 snapshot create data; snapshot create --all --name failing; backup create; backup create data; backup verify; backup prune
 backup set data --every 1h; snapshot name data before named; snapshot restore data before kept --to ../kept; volume scrub data
 volume resize data none; volume export data --tar ../data.tar; volume clone data cloned; volume create spare
-volume import /spare --from ../data.tar; volume diff data absent; volume branch show data absent; volume branch drop data absent --yes
+volume import /spare --from ../old; volume diff data absent; volume branch show data absent; volume branch drop data absent --yes
 volume promote data --yes; volume rm /spare --yes; volume undelete /spare; secret set spare --empty; secret rm spare
 route add http://other.test web; route rm http://other.test; maintenance on; maintenance off; notify test
 node label host-1 rack=a; node cordon host-1; node undrain host-1; move web --to host-1; service replace web --empty --yes
-pull -f ../pull/compose.yaml; compose pull -f ../pull/compose.yaml; compose build
---timeout 4s service restart -p broken user; --timeout 4s restart -p broken user; --timeout 4s compose restart -p broken user
+pull -f ../pull/compose.yaml; compose -f ../pull/compose.yaml pull; compose build
+--timeout 4s service restart -p broken user; --timeout 4s restart -p broken user
+--timeout 4s compose -f ../broken/compose.yaml restart user
 service stop -p broken user; --timeout 4s service start -p broken user
 --timeout 4s service scale -p broken user 2; service rm -p broken user --yes
 stop -p broken runtime; --timeout 4s start -p broken runtime
-compose stop -p broken runtime; --timeout 4s compose start -p broken runtime
-compose wait -p broken command-job; compose kill -p broken runtime; compose rm -p broken --force runtime
+compose -f ../broken/compose.yaml stop runtime
+--timeout 4s compose -f ../broken/compose.yaml start runtime
+compose -f ../broken/compose.yaml wait command-job
+compose -f ../broken/compose.yaml kill runtime; compose -f ../broken/compose.yaml rm --force runtime
 compose create; compose scale built=1; compose up --detach; rollback web --yes; rollback --all --point before --data --yes
-backup restore -p shop --replace; compose down -p broken; down --volumes --yes; backup rm data --yes; backup disable
+backup restore -p shop --replace; compose -f ../broken/compose.yaml down; down --volumes --yes; backup rm data --yes; backup disable
 """)
 
 # The check runs these to set the cluster up, and searches their output too.
@@ -107,7 +110,7 @@ READING_BODIES: dict[str, list[object]] = {
 }
 # These may fail, but not for their form.
 ASKING_BODIES: dict[str, list[object]] = {
-    "/v1/plan": [{"deployment": DEPLOYMENT}],
+    "/v1/plan": [{"deployment": DEPLOYMENT | {"services": [DRAFT | {"name": "user"}]}}],
     "/v1/deploy": [{"deployment": DEPLOYMENT | {"services": [DRAFT | {"volume": "absent"}]}}],
     "/v1/forecasts": [TO_NODE],
     "/v1/moves": [TO_NODE],
@@ -166,7 +169,7 @@ def subcommands(help_text: str) -> list[str]:
 
 def uncovered(commands: Iterable[str]) -> list[str]:
     called = [*READING, *ASKING, *SHOWING, *LOCAL, *CHANGING, *PREPARING, *lines("\n".join(EXCUSED_COMMANDS.values()))]
-    called = [re.sub(r"^--timeout \w+ ", "", f"{line} ") for line in called]
+    called = [re.sub(r"(--timeout|-f) \S+ ", "", f"{line} ") for line in called]
     missing = [f"the command {command}" for command in commands if not any(line.startswith(f"{command} ") for line in called)]
     covered = [*(f"POST {path}" for path in READING_BODIES | ASKING_BODIES), *lines("\n".join(EXCUSED_ROUTES.values()))]
     missing += [f"the route {route}" for route in routes() if not route.startswith("GET ") and route not in covered]
