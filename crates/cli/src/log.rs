@@ -142,7 +142,9 @@ pub(crate) fn to_stderr(
     let moved = moved.iter().filter_map(|directive| directive.parse().ok());
     let filter = moved.fold(filter, EnvFilter::add_directive);
     // fuser warns of each optional request that a mounted snapshot does not implement.
-    let filter = "fuser=error".parse().into_iter().fold(filter, EnvFilter::add_directive);
+    // bollard's debug lines have the bodies of requests, and so containers' variables.
+    let limits = ["fuser=error", "bollard=warn"].into_iter().flat_map(str::parse);
+    let filter = limits.fold(filter, EnvFilter::add_directive);
     // JSON is read by programs, so it keeps its ids. Text shows names.
     let log = start(io::stderr(), agent.filter(|_| matches!(format, LogFormat::Text)));
     let log = log.map_err(|error| ApiError::internal(format!("cannot start logging: {error}")))?;
