@@ -1,5 +1,6 @@
 //! Removes the images that no service can return to. It only removes tags, without force, so Docker keeps an
-//! image that has a container or another tag. The user's tag stays on the node that an image came from.
+//! image that has a container or another tag. The user's tag stays on the node that an image came from,
+//! unless it is the default name of a build whose project is purged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +35,13 @@ struct Used {
     tags: BTreeSet<String>,
     services: BTreeSet<ServiceId>,
     projects: BTreeSet<String>,
+    /// The project of each name that a service's build would have by default.
+    default_tags: BTreeMap<String, String>,
+    built: Built,
 }
+
+/// By pinned name: the project and the tag of each image that has its build's default name.
+type Built = BTreeMap<String, (String, String)>;
 
 /// A name as Docker lists it.
 pub(super) fn listed_name(image: &str) -> String {
@@ -62,6 +69,12 @@ impl Used {
     fn of(view: &MapView, me: StoreId, retained: &mut Retained) -> Self {
         let projects = view.projects().map(|project| project.name.to_string()).collect();
         let mut used = Self { projects, ..Self::default() };
+        for project in view.projects().map(|listed| &listed.spec) {
+            for key in project.services.keys() {
+                let tag = format!("{}-{key}:latest", project.name);
+                used.default_tags.insert(tag, project.name.to_string());
+            }
+        }
         for_each_used(view, retained, |service, container| used.add(service, container, me));
         used
     }
@@ -71,6 +84,9 @@ impl Used {
         self.services.insert(service);
         self.tags.extend([tag.clone(), name.clone()]);
         if let Some(pin) = &container.pin {
+            if let Some(project) = self.default_tags.get(&tag.replace(['_', '.'], "-")) {
+                self.built.insert(name.clone(), (project.clone(), tag.clone()));
+            }
             let (_, copy) = self.pinned.entry(name).or_insert((service, Some(tag)));
             copy.take_if(|_| pin.source.is_none_or(|source| source == me));
         }
@@ -86,7 +102,9 @@ struct Collector {
 }
 
 impl Collector {
-    fn update(&mut self, now: BootTime, used: Used) {
+    fn update(&mut self, now: BootTime, mut used: Used) {
+        // A project's record no longer has its services by the time that it goes.
+        used.built.append(&mut self.used.built);
         for (name, (service, tag)) in std::mem::replace(&mut self.used, used).pinned {
             let has_expired = self.used.services.contains(&service);
             let entry =
@@ -94,6 +112,15 @@ impl Collector {
             self.unused.insert(name, entry);
         }
         self.unused.retain(|name, _| !self.used.tags.contains(name));
+        let Used { built, projects, tags, .. } = &mut self.used;
+        built.retain(|name, _| tags.contains(name) || self.unused.contains_key(name));
+        for (name, (project, tag)) in &*built {
+            if let Some((_, with)) = self.unused.get_mut(name)
+                && !projects.contains(project)
+            {
+                *with = Some(tag.clone());
+            }
+        }
     }
 
     /// Takes note of a tag in Docker. It is a pin if it ends in its image's id, in a repository that has pins.
@@ -223,6 +250,29 @@ mod tests {
         assert!(removed(&mut collector, SEARCH_INTERVAL).is_empty());
         collector.update(START, used(&[("app:2", "b", 2)]));
         assert_eq!(removed(&mut collector, UNUSED_GRACE), ["app:1-aaaaaaaaaaaa"]);
+    }
+
+    #[test]
+    fn the_default_tag_of_a_build_goes_only_with_its_project() {
+        let shop = || Used { projects: ["shop".to_owned()].into(), ..Used::default() };
+        for (image, is_purged, count) in
+            [("shop-web", true, 2), ("shop-web", false, 1), ("shop-tools", true, 1)]
+        {
+            let node = StoreId::from_bytes([1; 16]);
+            let pin = ImagePin { id: "a".repeat(64), source: Some(node), ..ImagePin::default() };
+            let container = ContainerSpec {
+                image: image.to_owned(),
+                pin: Some(pin),
+                ..ContainerSpec::default()
+            };
+            let mut used = shop();
+            used.default_tags.insert("shop-web:latest".to_owned(), "shop".to_owned());
+            used.add(ServiceId::from_bytes([1; 16]), &container, node);
+            let mut collector = Collector { used, ..Collector::default() };
+            collector.update(START, shop());
+            collector.update(START, if is_purged { Used::default() } else { shop() });
+            assert_eq!(removed(&mut collector, UNUSED_GRACE).len(), count, "{image}");
+        }
     }
 
     #[test]
