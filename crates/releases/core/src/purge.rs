@@ -36,11 +36,8 @@ impl References {
             found.add_route(&route.spec);
         }
         for other in view.projects().filter(|other| other.name != *project) {
-            let number = running(view, &other.name);
-            let last =
-                whole(view, &other.name).into_iter().find(|own| Some(own.id.number) == number);
-            if let Some(body) = last.and_then(|release| release.body(view, &other.name)) {
-                found.add(view, &body.definitions);
+            for definitions in last_definitions(view, &other.name) {
+                found.add(view, &definitions);
             }
         }
         found
@@ -77,8 +74,17 @@ impl References {
     }
 }
 
-fn host(key: &RouteKey) -> Option<String> {
+pub(crate) fn host(key: &RouteKey) -> Option<String> {
     Address::of(key).map(|address| address.host.to_owned())
+}
+
+/// What a project has now, and what it ran before a `down`. Only the former has the routes that were added last.
+pub(crate) fn last_definitions(view: &MapView, project: &Name) -> Vec<Definitions> {
+    let all = whole(view, project);
+    let number = running(view, project);
+    let ran = all.iter().find(|own| Some(own.id.number) == number);
+    let releases = all.first().into_iter().chain(ran);
+    releases.filter_map(|release| Some(release.body(view, project)?.definitions)).collect()
 }
 
 fn released(view: &MapView, project: &Name) -> Vec<Definitions> {

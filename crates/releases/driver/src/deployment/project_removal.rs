@@ -108,6 +108,8 @@ pub async fn remove_in(
     draft.wanted.services.retain(|name, _| !is_chosen(name));
     draft.wanted.routes.retain(|_, route| !route.is_from_file || !is_chosen(&route.service));
     reply.warnings.extend(draft.review_routes(&view).warnings);
+    // A purge says itself which paths stay closed.
+    reply.warnings.retain(|text| !request.purge || !text.contains(" stays closed, "));
     if let Some(delay) = Box::pin(draft.commit(cx, op)).await?.delay {
         let hint = if request.volumes || request.purge {
             "repeat this then, to remove the volumes"

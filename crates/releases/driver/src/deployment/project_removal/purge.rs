@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flocker_agent::context::Context;
-use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::barrier::{catch_up, reaches_half};
 use flocker_agent::context::error::of_map;
 use flocker_agent::context::operation::Operation;
 use flocker_api::{ApiError, ChangedRecord, DeployReply, DownRequest, ErrorCode};
@@ -29,6 +29,7 @@ pub(super) async fn run(
     op: &Operation,
     project: &Name,
 ) -> Result<DeployReply, ApiError> {
+    require_half(cx, project).await?;
     // An interrupted first deployment may have a release, and no record yet.
     converge::before_release(cx, project).await;
     let mut reply = DeployReply { changes: Vec::new(), warnings: Vec::new() };
@@ -47,6 +48,18 @@ pub(super) async fn run(
     catch_up(cx).await;
     cx.wake.for_all();
     Ok(reply)
+}
+
+/// The smaller side of a partition may not know the project, or who else uses its secrets. These have no trash.
+async fn require_half(cx: &Context, project: &Name) -> Result<(), ApiError> {
+    if Box::pin(reaches_half(cx)).await {
+        return Ok(());
+    }
+    let text = format!(
+        "project {project} was not purged, because {} reaches fewer than half of the nodes",
+        cx.name
+    );
+    Err(ApiError::new(ErrorCode::Busy, text).hint("see flocker status, and repeat this command"))
 }
 
 /// Returns whether a volume stays that others find through the project's record.
