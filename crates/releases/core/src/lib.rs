@@ -24,6 +24,7 @@ pub mod passes;
 pub mod purge;
 pub mod ran;
 pub mod repetition;
+pub mod reserved;
 pub mod restore_points;
 pub mod spec_diff;
 pub mod summary;

@@ -10,11 +10,11 @@ use flocker_base::Name;
 use flocker_documents::isolation::{Isolated, Mark, Restrictions};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::EngineKind;
-use flocker_manifest::naming::Naming;
 use flocker_manifest::project::Project;
 use flocker_plan::deploy::project::cloning::Cloning;
 use flocker_plan::deploy::project::{Resolution, Resolved};
 use flocker_records::isolation;
+use flocker_releases_core::reserved::Reserved;
 
 pub fn new_id(cx: &Context) -> String {
     data_encoding::HEXLOWER.encode(&cx.random10())
@@ -108,9 +108,9 @@ pub(crate) fn for_deployment(
             Mark::set(options, mark.as_ref());
         }
     }
-    if in_force.network && resolution.resolved.record.cloned_from.is_some() {
-        drop_new_addresses(&view, project, &mut resolution.resolved);
-        drop_container_names(&mut resolution.resolved);
+    if let Some(source) = resolution.resolved.record.cloned_from.clone() {
+        let reserved = Reserved::new(&view, &source, in_force.network);
+        leave_to_source(&view, &reserved, project, &mut resolution.resolved);
     }
     if in_force.any() {
         let remedy = in_force.how_to_lift(name);
@@ -120,35 +120,27 @@ pub(crate) fn for_deployment(
     Ok(())
 }
 
-/// A copy's file is its original's. A route or fixed port in it may be free only because the original is down, or
-/// has yet to be deployed from that file.
-fn drop_new_addresses(view: &MapView, project: &Project, resolved: &mut Resolved) {
-    let routes =
-        resolved.deployment.routes.extract_if(.., |route| view.route(&route.key).is_none());
+fn leave_to_source(
+    view: &MapView,
+    reserved: &Reserved<'_>,
+    project: &Project,
+    resolved: &mut Resolved,
+) {
+    let routes = resolved.deployment.routes.extract_if(.., |route| reserved.has_route(&route.key));
     let mut dropped = Vec::from_iter(routes.map(|route| route.key.to_string()));
     let old = view.project(&project.name).into_iter().flat_map(|old| old.endpoints.values());
     let held = Vec::from_iter(old.flat_map(|own| &own.ports));
     let fixed = Vec::from_iter(project.endpoints.values().flat_map(|own| &own.ports));
     for endpoints in resolved.record.endpoints.values_mut() {
-        let ports = endpoints
-            .ports
-            .extract_if(.., |port| fixed.contains(&&*port) && !held.contains(&&*port));
+        let ports = endpoints.ports.extract_if(.., |port| {
+            fixed.contains(&&*port) && !held.contains(&&*port) && reserved.has_port(port)
+        });
         dropped.extend(ports.map(|port| port.to_string()));
     }
-    if !dropped.is_empty() {
-        resolved.warnings.push(format!(
-            "an isolated copy does not take {}: reach it with 'flocker route add'",
-            dropped.join(", ")
-        ));
-    }
-}
-
-/// The same holds for a `container_name`. It remains a host name in the copy's own networks.
-fn drop_container_names(resolved: &mut Resolved) {
+    resolved.warnings.extend(reserved.warning(&dropped));
     let drafts = resolved.deployment.services.iter_mut();
     for options in drafts.filter_map(|draft| draft.engine.options_mut()) {
-        let label = Naming::of(options).and_then(|own| Naming::label(own.project, None));
-        options.set_label(Naming::LABEL, label);
+        reserved.drop_container_name(options);
     }
 }
 

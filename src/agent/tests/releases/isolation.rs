@@ -9,8 +9,10 @@ use flocker_documents::isolation::{Mark, Restrictions};
 use flocker_gossip::model::{EngineKind, NetworkMode};
 use flocker_manifest::naming::Naming;
 use flocker_network::{Directory, Range};
+use flocker_protocol::releases::Rollback;
 use flocker_records::isolation;
 use flocker_records::lifecycle::{self, schedule};
+use flocker_releases::deployment::project_rollback;
 use flocker_releases::isolation::lift;
 use tokio::sync::mpsc;
 
@@ -124,6 +126,54 @@ async fn a_clone_takes_nothing_from_a_source_that_is_down() {
         assert_eq!(Naming::of(node.service("copy-web").options()), None);
         assert!(starts_isolated(&cluster, "copy-web"));
     }
+}
+
+const SITE: &str = "services: {web: {image: web, ports: ['8080:80'], \
+    x-flocker: {routes: ['http://shop.example.com']}}}";
+
+/// The number of routes in the cluster, and of the ports of project `copy`.
+fn addresses(cluster: &TestCluster) -> (usize, usize) {
+    let view = cluster.nodes[0].cx.map_view();
+    let record = view.project(&name("copy")).unwrap();
+    (view.routes().count(), record.endpoints.values().map(|own| own.ports.len()).sum())
+}
+
+#[tokio::test]
+async fn an_open_clone_takes_only_addresses_that_its_source_did_not_have() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(SITE).await;
+    cluster.nodes[0].run("flocker down -p test").await.unwrap();
+    let source = CloneSource { allow_network: true, ..CloneSource::new(name("test"), None) };
+    cluster.try_up_as("copy", SITE, |request| request.clone_from = Some(source)).await.unwrap();
+    assert_eq!(addresses(&cluster), (0, 0));
+    let path = SITE.replace(".com", ".com/api");
+    cluster.try_up_as("copy", &path, |_| {}).await.unwrap();
+    assert_eq!(addresses(&cluster), (0, 0));
+
+    let own = SITE.replace("shop.", "staging.").replace("8080", "8081");
+    cluster.try_up_as("copy", &own, |_| {}).await.unwrap();
+    assert_eq!(addresses(&cluster), (1, 1));
+    cluster.try_up(SITE).await.unwrap();
+    assert_eq!(addresses(&cluster), (2, 1));
+}
+
+#[tokio::test]
+async fn a_rollback_brings_no_address_from_before_the_isolation() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    cluster.up("services: {other: {image: app}}").await;
+    cluster.try_up_as("copy", SITE, |_| {}).await.unwrap();
+    cluster.settle().await;
+    node.run("flocker down -p copy").await.unwrap();
+    let source = CloneSource::new(name("test"), None);
+    cluster.try_up_as("copy", SITE, |request| request.clone_from = Some(source)).await.unwrap();
+
+    let request =
+        Rollback { project: name("copy"), to: Some(1), point: None, data: false, is_plan: true };
+    let target = Box::pin(project_rollback::target(&node.cx, &request)).await.unwrap();
+    assert!(target.routes.is_empty());
+    assert!(target.project.endpoints.values().all(|own| own.ports.is_empty()));
+    assert_eq!(target.project.cloned_from, Some(name("test")));
 }
 
 #[tokio::test]

@@ -71,6 +71,7 @@ impl Plan {
         draft.returns_to = Some(number);
         draft.redefined = draft.wanted.services.keys().cloned().collect();
         let Draft { wanted, present, .. } = &mut *draft;
+        warnings.extend(wanted.leave_to_source(view, present));
         warnings.extend(keep_settings(view, wanted, present));
         fit_services(view, wanted, present, request.data).map_err(|problem| {
             ApiError::new(ErrorCode::Usage, format!("cannot return to release {number}: {problem}"))
