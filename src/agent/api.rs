@@ -115,7 +115,7 @@ impl Operations for AgentOperations {
         request: ProjectRequest,
         directory: Option<String>,
     ) -> Result<ProjectReply, ApiError> {
-        Ok(self.release_project(request, directory).await?.reply)
+        Ok(self.release_project(request, directory, None).await?.reply)
     }
 
     async fn history(&self, project: Name) -> Result<crate::api::ProjectHistory, ApiError> {
@@ -126,8 +126,12 @@ impl Operations for AgentOperations {
         &self,
         request: ProjectRequest,
         directory: Option<String>,
+        file: Option<String>,
     ) -> Result<crate::api::ReleaseReply, ApiError> {
-        let origin = projects::Origin::of(directory.as_deref());
+        let origin = projects::Origin {
+            file: file.as_deref(),
+            ..projects::Origin::of(directory.as_deref())
+        };
         Box::pin(projects::deploy(&self.cx, request, origin)).await
     }
 

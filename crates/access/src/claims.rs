@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use flocker_base::Name;
 use flocker_manifest::naming::Naming;
-use flocker_manifest::route::rules::{Address, Rules};
+use flocker_manifest::route::rules::{Address, Rule, Rules};
 use flocker_model::{Endpoints, EngineKind, ProjectSpec, RouteKey};
 use flocker_plan::deploy::project::identity;
 use flocker_plan::model::Decode as _;
@@ -97,8 +97,10 @@ impl<'a> Claims<'a> {
         let options = engine.options();
         let mut needs =
             Vec::from_iter(options.setup().addresses.keys().filter_map(|name| self.network(name)));
-        for url in Rules::of(options).0.keys() {
+        for (url, rule) in &Rules::of(options).0 {
             needs.extend(match Address::of_url(url) {
+                // It does nothing without its route, which is checked apart. A copy has such entries.
+                Some(_) if *rule == Rule::default() => None,
                 Some(address) => self.host(address.host),
                 None => Some(Need::new(ROUTES, format!("{url} is not an HTTP route"), None)),
             });

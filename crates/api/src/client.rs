@@ -61,6 +61,8 @@ pub struct Client {
     authorization: Option<HeaderValue>,
     /// The directory that deployments of projects report.
     directory: Option<String>,
+    /// The name of the Compose file that they report.
+    file: Option<String>,
     caller: Option<String>,
     /// Whether replies keep their private values.
     shows_values: bool,
@@ -90,6 +92,7 @@ impl Client {
             transport: Transport::Socket,
             authorization: None,
             directory: None,
+            file: None,
             caller: None,
             shows_values: false,
         }

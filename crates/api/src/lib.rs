@@ -150,11 +150,13 @@ pub trait Operations: TokenOperations + NodeOperations {
         self.deploy_project(request).await
     }
 
-    /// As [`Self::deploy_project_from`], with the number of the release.
+    /// As [`Self::deploy_project_from`], with the name of the first Compose file, and the
+    /// number of the release.
     async fn release_project(
         &self,
         request: ProjectRequest,
         directory: Option<String>,
+        _file: Option<String>,
     ) -> Result<ReleaseReply, ApiError> {
         Ok(ReleaseReply::new(self.deploy_project_from(request, directory).await?, None))
     }

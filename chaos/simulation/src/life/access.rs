@@ -115,7 +115,8 @@ impl Life {
             return;
         }
         let url = Url::Http(COPY_HOST, "");
-        let copies = Vec::from_iter(sources.iter().map(|source| source.copy_with_route(url)));
+        let copies =
+            Vec::from_iter(sources.iter().flat_map(|source| source.copies_with_route(url)));
         let outcome = find_matches(&Vec::from_iter(copies.iter().map(table_of_copy))).await;
         let outcome = outcome.map(drop).map_err(|why| format!("{}: {why}", self.step));
         let mut history = history();

@@ -234,12 +234,45 @@ impl Site {
         Self { has_guest: true, ..self.clone() }
     }
 
-    /// A clone or a drill, with this route. It has the restrictions on the main service's own routes.
-    pub(super) fn copy_with_route(&self, url: Url) -> Self {
-        let lasting = self.lasting.iter().filter(|(_, last)| last.service == MAIN);
-        let mut rules =
-            BTreeMap::from_iter(lasting.map(|(at, last)| ((MAIN, *at), last.rule.clone())));
-        rules.extend(self.rules.clone().into_iter().filter(|(_, rule)| restricts(rule)));
+    /// A clone or a drill, with this route. A restriction that has outlived its route counts if the copy has its
+    /// service, so there is one for each choice of those services.
+    pub(super) fn copies_with_route(&self, url: Url) -> Vec<Self> {
+        let mut choices = BTreeSet::from([BTreeSet::from([MAIN])]);
+        for last in self.lasting.values() {
+            for mut services in choices.clone() {
+                services.insert(last.service);
+                choices.insert(services);
+            }
+        }
+        // A route without a rule may be forgotten once a command has removed it.
+        let mut served = self.clone();
+        served
+            .rules
+            .retain(|(service, at), rule| !rule.is_empty() || self.routes.get(at) == Some(service));
+        let copies = choices
+            .iter()
+            .flat_map(|services| [self, &served].map(|site| site.copy_with_route(url, services)));
+        Vec::from_iter(BTreeSet::from_iter(copies))
+    }
+
+    /// The main service has its own restrictions, and those that it inherits within the project.
+    fn copy_with_route(&self, url: Url, services: &BTreeSet<Name>) -> Self {
+        let mut defined = self.rules.clone();
+        for (at, last) in &self.lasting {
+            if services.contains(last.service) && restricts(&last.rule) {
+                let rule = defined.entry((last.service, *at)).or_default();
+                if !restricts(rule) {
+                    rule.clone_from(&last.rule);
+                }
+            }
+        }
+        let written = |at: Url| {
+            let all = defined.iter().filter(|((_, own), _)| *own == at);
+            let all = all.map(|((service, _), rule)| Route { service, rule: rule.clone() });
+            all.max_by_key(|route| (restricts(&route.rule), route.service == MAIN))
+        };
+        let own = defined.keys().copied().filter(|(service, _)| *service == MAIN);
+        let rules = own.map(|key| (key, rule_with(inherited(key.1, written)))).collect();
         Self { is_up: true, rules, added: [url].into(), ..Self::default() }
     }
 

@@ -25,10 +25,10 @@ const WITHOUT_PROJECT: &str = "the agent runs release 0.1, which has no projects
     through 'links'; restart the agent with this release";
 
 impl Client {
-    /// Reports this as the directory of the projects that the client deploys.
+    /// Reports these as the directory and the first Compose file of the projects that the client deploys.
     #[must_use]
-    pub fn deploying_from(self, directory: String) -> Self {
-        Self { directory: Some(directory), ..self }
+    pub fn deploying_from(self, directory: String, file: Option<String>) -> Self {
+        Self { directory: Some(directory), file, ..self }
     }
 
     /// The state of the backups. Release 0.2 has none.
@@ -104,9 +104,12 @@ impl Client {
     ) -> Result<ReleaseReply, ApiError> {
         let effect = if request.plan { Effect::Reads } else { Effect::Changes };
         let mut path = "/v1/projects".to_owned();
-        if let Some(directory) = &self.directory {
-            path.push_str("?directory=");
-            path.extend(directory.bytes().map(|byte| format!("%{byte:02X}")));
+        // There is no file without a directory.
+        for (start, value) in [("?directory=", &self.directory), ("&file=", &self.file)] {
+            if let Some(value) = value {
+                path.push_str(start);
+                path.extend(value.bytes().map(|byte| format!("%{byte:02X}")));
+            }
         }
         let path = self.with_values(&path);
         let reply: Result<ReleaseReply, ApiError> =

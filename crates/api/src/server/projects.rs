@@ -16,10 +16,13 @@ use crate::projects::{DownRequest, ProjectOutcome, ProjectRequest};
 
 /// The longest directory of a project, in bytes.
 const MAX_DIRECTORY: usize = 4096;
+/// The longest name of a Compose file, in bytes.
+const MAX_FILE: usize = 1024;
 
 #[derive(Deserialize)]
 struct DeployQuery {
     directory: Option<String>,
+    file: Option<String>,
 }
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -63,28 +66,31 @@ async fn names(State(server): Shared) -> Response {
     answer(server.within_deadline(server.operations.names()).await)
 }
 
-fn directory(request: &Request) -> Result<Option<String>, ApiError> {
+fn deploy_query(request: &Request) -> Result<DeployQuery, ApiError> {
     let usage = |text: String| ApiError::new(ErrorCode::Usage, text);
     let query = Query::<DeployQuery>::try_from_uri(request.uri());
-    match query.map_err(|error| usage(error.to_string()))?.0.directory {
-        Some(directory) if directory.len() > MAX_DIRECTORY => {
-            Err(usage(format!("the project's directory is longer than {MAX_DIRECTORY} bytes")))
+    let query = query.map_err(|error| usage(error.to_string()))?.0;
+    let limits =
+        [("directory", &query.directory, MAX_DIRECTORY), ("file name", &query.file, MAX_FILE)];
+    for (what, value, limit) in limits {
+        if value.as_ref().is_some_and(|text| text.len() > limit) {
+            return Err(usage(format!("the project's {what} is longer than {limit} bytes")));
         }
-        directory => Ok(directory),
     }
+    Ok(query)
 }
 
 async fn deploy(State(server): Shared, request: Request) -> Response {
-    let directory = directory(&request);
+    let query = deploy_query(&request);
     let shows_values = shows_values(&request);
-    let (body, directory): (ProjectRequest, _) = match (server.body(request).await, directory) {
-        (Ok(body), Ok(directory)) => (body, directory),
+    let (body, query): (ProjectRequest, DeployQuery) = match (server.body(request).await, query) {
+        (Ok(body), Ok(query)) => (body, query),
         (Err(error), _) | (_, Err(error)) => return answer::<Envelopeless>(Err(error)),
     };
     let (operations, is_plan) = (Arc::clone(&server.operations), body.plan);
     let record = crate::call::take_record();
     let work = async move {
-        let result = operations.release_project(body, directory).await;
+        let result = operations.release_project(body, query.directory, query.file).await;
         // The client repeats such a request, which has changed nothing yet.
         let is_fetching = result
             .as_ref()

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::model::{RouteKey, SecretName, ServiceSpec, VolumePolicy};
-use flocker_manifest::route::rules::{Address, Rule, Rules};
+use flocker_manifest::route::rules::{Address, Rule, Rules, url};
 use flocker_plan::deploy::project::set_of;
 use flocker_plan::model::Decode as _;
 use flocker_protocol::backup::Policy;
 use flocker_routes::acme::records;
+use flocker_routes_core::copies::note_route;
 
 use crate::saved::{Definitions, SavedProject, SavedService, SavedVolume, volume_owner};
 
@@ -240,6 +241,14 @@ impl Selected {
             if !rules.0.get(&url).is_some_and(Rule::restricts) {
                 rules.0.insert(url, stored.rule);
                 rules.store(&mut own.spec.engine);
+            }
+        }
+        let defined = Vec::from_iter(saved.service_specs().map(|own| Rules::of(own.options())));
+        for route in &saved.routes {
+            let is_added = saved.route_origins.get(&url(&route.key)) == Some(&false);
+            let own = saved.services.iter_mut().find(|own| own.spec.id == route.service);
+            if let Some(own) = own.filter(|_| !is_added) {
+                note_route(&mut own.spec.engine, &route.key, &defined);
             }
         }
         let prefix = Prefix(project);

@@ -86,7 +86,17 @@ struct Prepared {
     builds: Vec<Build>,
     details: loader::Details,
     directory: PathBuf,
+    /// The name of the first Compose file.
+    file: Option<String>,
     is_partial: bool,
+}
+
+/// The name of the first Compose file that the options select. The default files all count as `compose.yaml`.
+fn first_file(options: &Options) -> Option<String> {
+    let listed = options.environment.get("COMPOSE_FILE").and_then(|list| list.split(':').next());
+    let listed = listed.filter(|path| !path.is_empty()).unwrap_or("compose.yaml");
+    let path = options.files.first().map_or_else(|| Path::new(listed), PathBuf::as_path);
+    Some(path.file_name()?.to_string_lossy().into_owned())
 }
 
 /// Loads the files. With `services`, it keeps only those and the dependencies that it `follows`.
@@ -118,7 +128,9 @@ fn load(
         selection::keep(&mut project, &mut builds, services, follows)?;
     }
     let directory = loader::directory(&options).map_err(|error| error::of_manifest(&error))?;
-    Ok(Source::Project(Box::new(Prepared { project, builds, details, directory, is_partial })))
+    let file = first_file(&options);
+    let prepared = Prepared { project, builds, details, directory, file, is_partial };
+    Ok(Source::Project(Box::new(prepared)))
 }
 
 fn no_project() -> ApiError {
@@ -223,10 +235,11 @@ async fn submit(
     prepared: Prepared,
 ) -> Result<(ReleaseReply, bool), Ended> {
     let positions = prepared.details.positions.clone();
+    let file = prepared.file.clone();
     let Assembled { request, directory, takeover } =
         Box::pin(assemble(context, args, prepared)).await?;
     let Some((options, local)) = takeover else {
-        let sent = send(context, &request, directory).await;
+        let sent = send(context, &request, directory, file).await;
         return Ok((sent.map_err(|error| located(context, &positions, error))?, false));
     };
     Ok((Box::pin(takeover::deploy(context, options, request, directory, local)).await?, true))
@@ -263,7 +276,7 @@ async fn assemble(
     args: &Deploy,
     prepared: Prepared,
 ) -> Result<Assembled, Ended> {
-    let Prepared { mut project, mut builds, details, directory, is_partial } = prepared;
+    let Prepared { mut project, mut builds, details, directory, is_partial, .. } = prepared;
     let client = context.client(CHANGING);
     super::routes::check_agent(context, &project.deployment).await?;
     let mut options = takeover::options(args, details.self_named);
@@ -340,10 +353,11 @@ async fn send(
     context: &Context,
     request: &ProjectRequest,
     directory: String,
+    file: Option<String>,
 ) -> Result<ReleaseReply, ApiError> {
     let (limit, interrupted) =
         if request.plan { (READING, NOTHING_CHANGED) } else { (CHANGING, MAY_GO_ON) };
-    let (client, bar) = (context.client(limit).deploying_from(directory), context.bar());
+    let (client, bar) = (context.client(limit).deploying_from(directory, file), context.bar());
     loop {
         let reply = unless_interrupted(client.release_project(request), interrupted).await?;
         let ProjectOutcome::Fetching(images) = &reply.reply.outcome else { return Ok(reply) };

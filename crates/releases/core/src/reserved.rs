@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use flocker_base::Name;
 use flocker_gossip::map::MapView;
 use flocker_manifest::naming::Naming;
-use flocker_manifest::route::rules::url;
+use flocker_manifest::route::rules::{url, with_rule};
 use flocker_model::{ContainerOptions, PublishedPort, RouteKey};
 use flocker_records::isolation;
 
@@ -29,7 +29,7 @@ impl<'a> Reserved<'a> {
 
     pub fn has_route(&self, key: &RouteKey) -> bool {
         if self.is_isolated {
-            return self.view.route(key).is_none();
+            return self.view.route(key).is_none() && self.view.route(&with_rule(key)).is_none();
         }
         // The ordinary checks decide about an address or a host that is in use.
         let is_same = |other: &RouteKey| {

@@ -11,7 +11,7 @@ use flocker_documents::isolation::{Isolated, Mark, Restrictions};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::EngineKind;
 use flocker_manifest::project::Project;
-use flocker_plan::deploy::project::cloning::Cloning;
+use flocker_plan::deploy::project::cloning::{Cloning, drop_routes};
 use flocker_plan::deploy::project::{Resolution, Resolved};
 use flocker_records::isolation;
 use flocker_releases_core::reserved::Reserved;
@@ -126,8 +126,8 @@ fn leave_to_source(
     project: &Project,
     resolved: &mut Resolved,
 ) {
-    let routes = resolved.deployment.routes.extract_if(.., |route| reserved.has_route(&route.key));
-    let mut dropped = Vec::from_iter(routes.map(|route| route.key.to_string()));
+    let routes = drop_routes(&mut resolved.deployment, |route| reserved.has_route(&route.key));
+    let mut dropped = Vec::from_iter(routes.iter().map(|route| route.key.to_string()));
     let old = view.project(&project.name).into_iter().flat_map(|old| old.endpoints.values());
     let held = Vec::from_iter(old.flat_map(|own| &own.ports));
     let fixed = Vec::from_iter(project.endpoints.values().flat_map(|own| &own.ports));

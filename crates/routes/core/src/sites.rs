@@ -71,6 +71,8 @@ struct Service<'a> {
     rules: Rules,
     /// It has rules, but this release cannot read them.
     is_unreadable: bool,
+    /// Its project is a clone or a drill, which has the rules of its file without the routes.
+    is_copy: bool,
 }
 
 impl Service<'_> {
@@ -95,16 +97,18 @@ impl<'a> Sites<'a> {
     ) -> Self {
         let mut owners = BTreeMap::new();
         for project in projects {
-            owners.extend(project.services.values().map(|name| (name, &project.name)));
+            owners.extend(project.services.values().map(|name| (name, project)));
         }
         let (hosts, stored) = Default::default();
         let mut sites = Self { hosts, others: Vec::new(), services: BTreeMap::new(), stored };
         for service in services {
             let unit = service.member.as_ref().map_or(&service.name, |member| &member.set);
             let rules = Rules::of(service.options());
+            let owner: Option<&'a ProjectSpec> = owners.get(unit).copied();
             let details = Service {
                 name: &service.name,
-                project: owners.get(unit).copied(),
+                project: owner.map(|project| &project.name),
+                is_copy: owner.is_some_and(|project| project.cloned_from.is_some()),
                 is_unreadable: rules.0.is_empty()
                     && service.options().label(Rules::LABEL).is_some(),
                 rules,

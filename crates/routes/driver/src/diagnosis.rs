@@ -20,6 +20,18 @@ pub fn examine_route_rules(cx: &Context, found: &mut Vec<Finding>) {
         let old = without(Capability::RouteRules);
         found.extend(old.map(|node| closed_route(&node.name, "rules", text)));
     }
+    for node in without(Capability::Keeping) {
+        if let Some(url) = sites_of(&view).guarded_by_inheritance().first() {
+            let text = format!(
+                "node {} ignores the restrictions that {url} inherits: its release is too old; upgrade it",
+                node.name
+            );
+            found.push(Finding::warning(
+                Kind::RouteCertificate.of_node(&node.name).item("inherited rules"),
+                text,
+            ));
+        }
+    }
     for node in without(Capability::StoredRouteRules) {
         let projects =
             MAINTENANCE.keys(&view).map(|name| format!("the maintenance of project {name}"));

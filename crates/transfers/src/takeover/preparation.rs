@@ -59,6 +59,7 @@ impl Prepared {
     pub fn origin(&self) -> projects::Origin<'_> {
         projects::Origin {
             directory: Some(&self.directory),
+            file: None,
             mounts: Some(&self.mounts),
             images: Some(&self.images),
             confinement: None,

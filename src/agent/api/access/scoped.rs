@@ -284,11 +284,13 @@ impl Operations for Scoped {
         &self,
         mut request: ProjectRequest,
         directory: Option<String>,
+        file: Option<String>,
     ) -> Result<ReleaseReply, ApiError> {
         self.admit_deployment(&mut request).await?;
         let ports = self.ports();
         let origin = Origin {
             confinement: Some((&self.rights, &ports)),
+            file: file.as_deref(),
             ..Origin::of(directory.as_deref())
         };
         Box::pin(projects::deploy(&self.cx, request, origin)).await

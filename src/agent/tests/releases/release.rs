@@ -56,7 +56,7 @@ fn request(file: &str) -> ProjectRequest {
 }
 
 async fn deploy(node: &TestNode, version: &str, services: &[&str]) -> ReleaseReply {
-    node.api.release_project(request(&file(version, services)), None).await.unwrap()
+    node.api.release_project(request(&file(version, services)), None, None).await.unwrap()
 }
 
 async fn start(size: u8, services: &[&str]) -> TestCluster {
@@ -506,7 +506,7 @@ async fn with_contested_name() -> (TestCluster, [usize; 3]) {
     cluster.isolate(apart).await;
     let mut other = request("services: {db: {image: app, expose: [1]}}");
     other.project.name = name("other");
-    cluster.nodes[master].api.release_project(other, None).await.unwrap();
+    cluster.nodes[master].api.release_project(other, None, None).await.unwrap();
     deploy(&cluster.nodes[apart], "2", &["db"]).await;
     (cluster, [master, apart, third])
 }
@@ -596,7 +596,7 @@ async fn down_does_not_give_a_contested_volume_to_the_other_project() {
     cluster.touch("db", "/data", "table");
     let mut other = request(&file("second", &["db"]));
     other.project.name = name("other");
-    cluster.nodes[1].api.release_project(other, None).await.unwrap();
+    cluster.nodes[1].api.release_project(other, None, None).await.unwrap();
     cluster.heal().await;
     let subject = Subject::of_service(&node.cx.map_view(), &name("db"));
     assert_eq!(subject, Subject::Project(name("test")));
@@ -621,7 +621,7 @@ async fn a_deployment_replaces_a_renamed_service_of_a_shared_volume() {
     let rename = MapRequest::Rename { record: "service/db".to_owned(), name: name("other") };
     node.api.map(rename).await.unwrap();
     let plan = ProjectRequest { plan: true, ..request(&file("2", &["db", "db2"])) };
-    let plan = format!("{:?}", node.api.release_project(plan, None).await.unwrap());
+    let plan = format!("{:?}", node.api.release_project(plan, None, None).await.unwrap());
     assert!(plan.contains(r#"name: "other", change: Removed"#), "{plan}");
     let reply = format!("{:?}", deploy(node, "2", &["db", "db2"]).await);
     assert!(reply.contains("service other is removed"), "{reply}");
@@ -670,7 +670,7 @@ async fn a_release_that_cannot_be_applied_fails_and_does_not_block_the_next() {
     let node = &cluster.nodes[0];
     // The map refuses a history of this size.
     let directory = Some("x".repeat(40_000));
-    let failed = node.api.release_project(request(&file("2", &["web"])), directory).await;
+    let failed = node.api.release_project(request(&file("2", &["web"])), directory, None).await;
     assert_eq!(failed.unwrap_err().code, ErrorCode::Internal);
     tokio::time::sleep(Duration::from_secs(31)).await;
     let problems = node.api.status_report().await.unwrap().problems;

@@ -67,6 +67,17 @@ async fn a_host_name_that_was_added_earlier_gets_the_restriction_also_after_down
 }
 
 #[tokio::test]
+async fn a_route_that_is_added_to_a_clone_has_what_the_original_inherits() {
+    let cluster = TestCluster::with_containers(1).await;
+    let text = file(&[("web", SITE), ("api", "http://a.x/api")]);
+    cluster.up(&text).await;
+    let source = crate::api::CloneSource::new("test".parse().unwrap(), None);
+    cluster.try_up_as("copy", &text, |request| request.clone_from = Some(source)).await.unwrap();
+    run(&cluster, "route add http://b.x copy-api").await;
+    assert_eq!(rule(&cluster, "http://b.x/api").await, "allow 10.0.0.1/32");
+}
+
+#[tokio::test]
 async fn a_rollback_after_down_does_not_bring_an_exception_back() {
     let cluster = TestCluster::with_containers(1).await;
     let routes = format!("{SITE}, {{url: http://a.x/health, allow: false}}");

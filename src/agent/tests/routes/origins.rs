@@ -79,6 +79,35 @@ async fn a_route_that_ends_leaves_its_port_to_another_protocol() {
     assert!(routes(&cluster).starts_with("postgres://") && !routes(&cluster).contains("tcp"));
 }
 
+#[tokio::test]
+async fn a_route_that_ends_leaves_its_port_to_be_published() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(&file(&[("db", "'tcp://:5433'")])).await;
+    cluster.up("services: {db: {image: app, expose: [1], ports: ['5433:2']}}").await;
+    assert_eq!(routes(&cluster), "");
+}
+
+#[tokio::test]
+async fn another_file_with_the_same_project_name_keeps_its_routes() {
+    let cluster = TestCluster::with_containers(1).await;
+    let deploy = async |name: &str, services: &[(&str, &str)]| {
+        let request = TestCluster::load("test", &file(services));
+        let directory = Some("/srv/app".to_owned());
+        let api = &cluster.nodes[0].api;
+        api.release_project(request, directory, Some(name.to_owned())).await.unwrap();
+        routes(&cluster)
+    };
+    let web = ("web", "http://a.x");
+    let blog = ("blog", "http://c.x");
+    deploy("a.yaml", &[web, ("adminer", "http://b.x")]).await;
+    for _ in 0..2 {
+        assert_eq!(deploy("b.yaml", &[blog]).await, "http://a.x http://b.x http://c.x");
+    }
+    // A file that shares a service or its name is a new version.
+    assert_eq!(deploy("renamed.yaml", &[web]).await, "http://a.x http://c.x");
+    assert_eq!(deploy("b.yaml", &[("news", "http://d.x")]).await, "http://a.x http://d.x");
+}
+
 /// Release 0.5 has recorded the origin of a route only in the project's release.
 #[tokio::test]
 async fn the_release_knows_the_routes_of_release_0_5() {

@@ -143,7 +143,8 @@ fn operation(
         ("POST", "/v1/projects") => {
             let directory =
                 json!({"name": "directory", "in": "query", "schema": {"type": "string"}});
-            operation["parameters"] = json!([directory, show_values]);
+            let file = json!({"name": "file", "in": "query", "schema": {"type": "string"}});
+            operation["parameters"] = json!([directory, file, show_values]);
         }
         ("POST", "/v1/plan" | "/v1/revisions" | "/v1/services" | "/v1/volumes") => {
             operation["parameters"] = json!([show_values]);

@@ -59,8 +59,9 @@ impl ComposeFile {
         let (loaded, diagnostics, details) = loader::load_with_details(options)?;
         let Loaded::Project(project, builds) = loaded else { return Ok(None) };
         let (project, directory) = (*project, loader::directory(options)?);
+        let file = super::first_file(options);
         Ok(Some(Self(
-            Prepared { project, builds, details, directory, is_partial: true },
+            Prepared { project, builds, details, directory, file, is_partial: true },
             diagnostics,
         )))
     }

@@ -60,6 +60,7 @@ pub(super) async fn clear(client: &Client) {
 }
 
 /// The status without the problem of an interrupted upgrade, which must not keep it from being continued.
+/// The same holds for nodes that ignore inherited restrictions until they are upgraded.
 pub(super) fn without_own_problem(mut report: StatusReport) -> Status {
     report.problems.retain(|problem| {
         problem.kind != ProblemKind::OperationInterrupted
@@ -67,6 +68,11 @@ pub(super) fn without_own_problem(mut report: StatusReport) -> Status {
                 .subjects
                 .iter()
                 .any(|subject| subject.item.as_deref() != Some("upgrade/cluster"))
+    });
+    report.problems.retain(|problem| {
+        let mut items = problem.subjects.iter().map(|subject| subject.item.as_deref());
+        problem.kind != ProblemKind::RouteCertificate
+            || items.all(|item| item != Some("inherited rules"))
     });
     StatusReport::new(report.status, report.problems).status
 }

@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flocker_base::Name;
 use flocker_documents::{ApiError, ProjectRequest};
-use flocker_manifest::RouteDraft;
 use flocker_manifest::project::{Project, VolumeSource};
+use flocker_manifest::route::rules::Rules;
+use flocker_manifest::{Deployment, RouteDraft};
 use flocker_model::{ProjectSpec, ProjectVolume, VolumeSpec};
+use flocker_routes_core::copies::note_route;
 use flocker_routes_core::sites::Sites;
 
 use super::super::bad;
@@ -205,6 +207,22 @@ fn separate_networks(project: &mut Project, mesh: &Mesh) -> Vec<String> {
     warnings
 }
 
+/// Takes routes out of a copy's deployment, and returns them. Their services remember what they inherit.
+pub fn drop_routes(
+    deployment: &mut Deployment,
+    is_dropped: impl Fn(&RouteDraft) -> bool,
+) -> Vec<RouteDraft> {
+    let dropped = Vec::from_iter(deployment.routes.extract_if(.., |route| is_dropped(route)));
+    let engines = deployment.services.iter().map(|draft| &draft.engine);
+    let rules = Vec::from_iter(engines.map(|engine| Rules::of(engine.options())));
+    for draft in &mut deployment.services {
+        for route in dropped.iter().filter(|route| route.service == draft.name) {
+            note_route(&mut draft.engine, &route.key, &rules);
+        }
+    }
+    dropped
+}
+
 /// Removes the routes and published ports that others have, and returns them.
 fn leave_addresses(project: &mut Project, mesh: &Mesh) -> Vec<String> {
     let (own, others): (Vec<_>, Vec<_>) =
@@ -222,8 +240,8 @@ fn leave_addresses(project: &mut Project, mesh: &Mesh) -> Vec<String> {
             own.iter().all(|own| own.services.values().all(|name| name != holder))
         }) || sites.obstacle(&route.key, Some(&project.name)).is_some()
     };
-    let routes = project.deployment.routes.extract_if(.., |route| is_taken(route));
-    let mut left: Vec<String> = routes.map(|route| route.to_string()).collect();
+    let routes = drop_routes(&mut project.deployment, is_taken);
+    let mut left: Vec<String> = routes.iter().map(ToString::to_string).collect();
     let taken =
         || others.iter().flat_map(|other| other.endpoints.values()).flat_map(|own| &own.ports);
     for endpoints in project.endpoints.values_mut() {

@@ -32,6 +32,7 @@ use flocker_records::annotations::PROJECT;
 use flocker_records::lifecycle::{named, schedule};
 use flocker_records::projects;
 use flocker_releases_core::origins;
+use flocker_releases_core::target::present;
 
 use super::host_paths::{self, Scope};
 use super::project_changes::{
@@ -100,11 +101,33 @@ pub fn names(cx: &Context) -> ClusterNames {
     names
 }
 
+/// Hides the routes with a port that the request's services lose, so that the file can publish those ports.
+fn free_ending_ports(view: &MapView, request: &ProjectRequest, mesh: &mut Mesh) {
+    let wanted = &request.project.deployment;
+    let deployed = present(view, &request.project.name);
+    let is_redeployed = |service: &Name| {
+        let mut drafts = wanted.services.iter();
+        drafts.any(|draft| deployed.project.services.get(&draft.name) == Some(service))
+    };
+    for route in deployed.routes.values() {
+        let key = &route.spec.key;
+        if route.is_from_file
+            && key.port().is_some()
+            && is_redeployed(&route.service)
+            && wanted.routes.iter().all(|draft| draft.key != *key)
+        {
+            mesh.existing.routes.remove(key);
+        }
+    }
+}
+
 /// What the caller knows of a deployment, beyond its request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Origin<'a> {
     /// The project's directory on the client's machine.
     pub directory: Option<&'a str>,
+    /// The name of its first Compose file.
+    pub file: Option<&'a str>,
     /// What to report of the mounts, if the caller fills the volumes itself.
     pub mounts: Option<&'a [MountChange]>,
     /// The layouts of the images, if the caller has fetched them. Those that it has pinned are kept.
@@ -154,6 +177,7 @@ impl<'a> Setting<'a> {
             &mesh,
             &history.clone().unwrap_or_default(),
         )?;
+        free_ending_ports(&view, request, &mut mesh);
         let cloning = cloning::prepare(request, &mut mesh)?;
         if let Some(source) = request.clone_from.as_ref().filter(|_| !cloning.volumes.is_empty()) {
             let source = PROJECT.get(&view, &source.project)?.unwrap_or_default();
@@ -205,6 +229,12 @@ impl<'a> Setting<'a> {
         }
         let known = || self.history.as_ref()?.directory.clone();
         resolution.history.directory = self.origin.directory.map(str::to_owned).or_else(known);
+        resolution.history.record_file(
+            self.history.as_ref(),
+            self.origin.file,
+            &request.project,
+            &resolution.resolved.record,
+        );
         resolution.history.is_spread = request.project.is_spread();
         let (view, mut names) = (cx.map_view(), resolution.resolved.record.services.values());
         resolution.history.has_compose_names =

@@ -91,8 +91,7 @@ fn earlier_routes(
     // `flocker run` decides nothing about other services.
     let is_run = deployment.services.iter().any(|own| own.engine.options().setup().on_demand);
     if let Some((record, history)) = project.filter(|_| !is_run) {
-        let orphans =
-            record.services.iter().filter(|(key, _)| !history.services.contains_key(*key));
+        let orphans = record.services.iter().filter(|(key, _)| history.is_deleted(key));
         units.extend(orphans.map(|(_, name)| name));
     }
     let services = existing.services.values().filter(|service| units.contains(unit(service)));

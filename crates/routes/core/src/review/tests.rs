@@ -120,6 +120,27 @@ impl Cluster {
 const SITE: &str = "web http://a.x, web http://a.x/admin password";
 
 #[test]
+fn a_route_that_is_added_to_a_copy_has_what_its_service_inherits_in_the_file() {
+    let mut cluster = Cluster::of("web http://a.x password, admin http://b.x added");
+    let key: RouteKey = route::parse("http://a.x/api").unwrap();
+    crate::copies::note_route(&mut cluster.services[1].engine, &key, &[]);
+    cluster.routes.retain(|route| rules::inherits(&route.key));
+    for project in &mut cluster.projects {
+        project.cloned_from = Some(name("original"));
+    }
+    assert_eq!(cluster.access("http://b.x/api/users"), "password");
+    assert_eq!(cluster.access("http://b.x/page"), "admin");
+}
+
+#[test]
+fn the_addresses_that_release_0_5_leaves_open_are_named() {
+    let cluster = Cluster::of(
+        "web http://a.x password, web http://b.x early, web http://c.x added, admin http://a.x/api",
+    );
+    assert_eq!(cluster.sites().guarded_by_inheritance(), ["http://a.x/api", "http://b.x"]);
+}
+
+#[test]
 fn going_back_after_down_keeps_each_restriction() {
     for (last, earlier, url, expected) in [
         (SITE, "web http://a.x", "http://a.x/admin/users", "password"),

@@ -40,7 +40,7 @@ impl Sites<'_> {
         let own =
             all.0.iter().filter(|(_, target)| target.service == service && !target.is_copied());
         let in_force = own.filter_map(|(at, target)| Some((*at, target.rule.clone().ok()?)));
-        let rules = self.defined_rules(service).chain(in_force);
+        let rules = self.defined_rules(service).chain(self.rules_of_copy(service)).chain(in_force);
         rules.filter(|(_, rule)| rule.restricts()).collect()
     }
 }

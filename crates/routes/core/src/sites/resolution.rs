@@ -249,8 +249,31 @@ impl Sites<'_> {
             let in_effect =
                 of_file.filter_map(|own| Some((own.address, hierarchy.in_effect(own.address)?)));
             // The first rule for a path counts. A stored one may be another added host's copy, which inherits nothing.
-            self.copy_restrictions(entry, in_effect.chain(outlived), all);
+            let rules = in_effect.chain(self.rules_of_copy(service)).chain(outlived);
+            self.copy_restrictions(entry, rules, all);
         }
+    }
+
+    /// The rules that a service of a copy would have if its project had the routes of its file.
+    pub(super) fn rules_of_copy(&self, id: ServiceId) -> Vec<(Address<'_>, Rule)> {
+        if !self.services.get(&id).is_some_and(|own| own.is_copy) {
+            return Vec::new();
+        }
+        let project = self.project_of(id);
+        let others = self.services.keys().copied().filter(|own| self.project_of(*own) == project);
+        let mut declared = BTreeMap::new();
+        // Of two rules for an address, a restriction counts, and then the service's own.
+        for member in others.chain([id]) {
+            for (address, rule) in self.defined_rules(member) {
+                if rule.restricts() || !declared.contains_key(&address) {
+                    let service = self.name_of(member);
+                    declared.insert(address, Declared { service, project, rule: Some(rule) });
+                }
+            }
+        }
+        let hierarchy = Hierarchy(declared);
+        let defined = self.defined_rules(id);
+        defined.filter_map(|(address, _)| Some((address, hierarchy.in_effect(address)?))).collect()
     }
 
     /// What each address says for itself. A closed one has its last known rule.
@@ -373,6 +396,24 @@ impl Sites<'_> {
         });
         let stored = guarded.filter(|(_, target)| target.rule != Err(Closed::NoRoute));
         stored.map(|(address, _)| address.to_string()).collect()
+    }
+
+    /// The addresses with inherited restrictions that release 0.5 does not apply.
+    pub fn guarded_by_inheritance(&self) -> Vec<String> {
+        // Its key does not say that it was added, and its service has no restriction on its host.
+        let is_unmarked = |entry: &Entry<'_>| {
+            let service = self.services.get(&entry.spec.service);
+            entry.is_added
+                && !needs_rule(&entry.spec.key)
+                && service.is_some_and(|own| own.rules.fits(&entry.spec.key))
+        };
+        let guarded =
+            self.in_force().0.into_iter().filter(|(address, target)| match target.inherited {
+                Some(Inherited::FromAbove) => !target.is_open(),
+                Some(Inherited::FromService) => self.on(address.host).iter().any(is_unmarked),
+                None => false,
+            });
+        guarded.map(|(address, _)| address.to_string()).collect()
     }
 
     /// A route of this service that gets an address's requests if that has no route of its own.

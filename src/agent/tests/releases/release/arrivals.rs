@@ -22,7 +22,7 @@ async fn deploy_during(node: &TestNode, text: &str, edits: &[Edit], annotations:
         map.wait_for(|view| operation_records::all(view).iter().any(is_at_release)).await.unwrap();
         node.cx.map.edit_annotated(edits, annotations).unwrap();
     };
-    tokio::join!(arrive, node.api.release_project(request(text), None)).1.unwrap();
+    tokio::join!(arrive, node.api.release_project(request(text), None, None)).1.unwrap();
 }
 
 /// Deploys a file on each side of a partition, which then heals. The `first` release arrives during the `second`.
@@ -33,7 +33,7 @@ async fn deploy_on_both_sides<'a>(
 ) -> &'a TestNode {
     let [master, other, _] = roles(cluster);
     cluster.isolate(other).await;
-    cluster.nodes[other].api.release_project(request(first), None).await.unwrap();
+    cluster.nodes[other].api.release_project(request(first), None, None).await.unwrap();
     let view = cluster.nodes[other].cx.map_view();
     let headers = RELEASE.all(&view).map(|(key, header)| RELEASE.set(&key, &header));
     let parts = RELEASE_PART.all(&view).map(|(key, part)| RELEASE_PART.set(&key, &part));

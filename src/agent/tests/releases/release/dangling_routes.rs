@@ -9,7 +9,7 @@ const SITE: &str = "'http://a.test'";
 async fn deploy(node: &TestNode, version: &str, routes: &str) -> Result<(), ApiError> {
     let routes = format!("web: {{x-flocker: {{routes: [{routes}]}}, ");
     let text = file(version, &["web"]).replace("web: {", &routes);
-    node.api.release_project(request(&text), None).await.map(drop)
+    node.api.release_project(request(&text), None, None).await.map(drop)
 }
 
 async fn until_only_the_site_is_routed(node: &TestNode) {
