@@ -191,20 +191,24 @@ async fn is_refused_on_both_ports(mesh: &Mesh, peer: usize, former: &NodeIdentit
     {
         let mark = node.log().mark();
         let endpoint = Endpoint::bind(&config, &identity)?;
-        // Its certificate holds, so it may hear of the refusal while it connects or just after.
-        let refusal = async {
-            match endpoint.connect(to, at, PATIENCE).await {
-                Ok(connection) => connection.closed().await,
-                Err(refusal) => refusal,
-            }
-        };
-        let refusal = tokio::time::timeout(PATIENCE, refusal).await;
-        let reason = refusal.with_context(|| format!("{at} serves a removed node"))?.to_string();
-        ensure!(reason.contains(REMOVED), "{at}: {reason}");
         let began = SystemClock.boot();
-        while !node.log().since(mark)?.contains("was removed from the cluster") {
+        // The log has a rate limit, and the removed node's own last attempt may have used it up.
+        loop {
+            // Its certificate holds, so it may hear of the refusal while it connects or just after.
+            let refusal = async {
+                match endpoint.connect(to, at, PATIENCE).await {
+                    Ok(connection) => connection.closed().await,
+                    Err(refusal) => refusal,
+                }
+            };
+            let refusal = tokio::time::timeout(PATIENCE, refusal).await;
+            let reason = refusal.with_context(|| format!("{at} serves a removed node"))?;
+            ensure!(reason.to_string().contains(REMOVED), "{at}: {reason}");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            if node.log().since(mark)?.contains("was removed from the cluster") {
+                break;
+            }
             ensure!(since(began) < flocker_chaos::millis(PATIENCE), "{at}: it is not logged");
-            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
     Ok(())

@@ -355,8 +355,11 @@ async fn who_may_not_get_in_hears_what_openssh_says() {
     }
     // The service takes Anna's key. It has to take the nodes' too.
     write(&within.join("authorized_keys"), &read(within.join("anna.pub")));
-    let refused = output(sshd.client("ssh", addresses[0], Some("anna"), &[ANNA, "true"])).await;
+    // The derived key and the nodes' key use two of the three tries.
+    let keys_only = ["-o", "PreferredAuthentications=publickey", ANNA, "true"];
+    let refused = output(sshd.client("ssh", addresses[0], Some("anna"), &keys_only)).await;
     assert!(shown(&refused).contains(denied), "{}", shown(&refused));
+    assert!(shown(&refused).contains("must also list this key"), "{}", shown(&refused));
     // The nodes' key alone lets nobody in.
     write(&within.join("authorized_keys"), &read(within.join("mesh.pub")));
     let refused = output(sshd.client("ssh", addresses[0], Some("anna"), &[ANNA, "true"])).await;
