@@ -21,7 +21,7 @@ use crate::lifecycle::schedule;
 use crate::lost_copies::LostCopy;
 use crate::rewinds::Rewind;
 use crate::{mirrors, startup};
-pub use family::{Codec, Family};
+pub use family::{Codec, Family, remove_about};
 
 /// Declares families of annotations, and a function `unreadable` that lists their damaged values.
 #[macro_export]

@@ -43,12 +43,12 @@ impl<'de> de::Deserializer<'de> for FieldNames {
 fn every_behaviour_and_route_rule_has_a_decision() {
     let fields = Behaviour::deserialize(FieldNames).expect_err("lists them").to_string();
     assert_eq!(BTreeSet::from_iter(fields.split(' ')), BEHAVIOURS.iter().copied().collect());
-    // `references` checks the two that name a secret and a service.
+    // `references` checks the two that name a secret and a service. `lifts` opens only the route's own path.
     let fields =
         flocker_manifest::route::rules::Rule::deserialize(FieldNames).expect_err("lists them");
     assert_eq!(
         fields.to_string(),
-        "strip_prefix redirect basic_auth allow trusted_proxies share_with forward_auth"
+        "strip_prefix redirect basic_auth allow trusted_proxies share_with forward_auth lifts"
     );
 }
 

@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn the_mark_of_an_isolated_copy_is_refused() {
         let options = json!({"host_config": {"Isolation": {"requires-flocker-0.4": {}}}});
-        assert!(merged(options).unwrap_err().contains("requires-flocker-0.4"));
+        assert!(merged(options).unwrap_err().contains("'Isolation' is invalid"));
     }
 
     #[test]

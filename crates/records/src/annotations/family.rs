@@ -2,6 +2,7 @@
 //!
 //! A JSON value is parsed once for each state of the map, when it is first read.
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -92,6 +93,14 @@ impl<K: Key, V: Clone + Send + 'static> Family<K, V> {
     pub fn remove(&self, key: &K) -> Annotation {
         Annotation::remove(self.path(key))
     }
+}
+
+/// The changes that remove what any family has about these services, whose ids are a part of its keys.
+pub fn remove_about(view: &MapView, services: impl Iterator<Item = ServiceId>) -> Vec<Annotation> {
+    let ids: BTreeSet<String> = services.map(|id| id.to_string()).collect();
+    let paths = view.annotations(String::new()).map(|(path, _)| path);
+    let paths = paths.filter(|path| path.split('/').any(|part| ids.contains(part)));
+    paths.map(|path| Annotation::remove(path.to_owned())).collect()
 }
 
 impl<A: Key, B: Key, V: Clone + Send + 'static> Family<(A, B), V> {

@@ -6,7 +6,7 @@ use flocker_base::Name;
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_manifest::route::rules::{Address, Rules};
 use flocker_model::{RouteKey, RouteSpec, SecretName, ServiceSpec};
-use flocker_records::annotations::{ISOLATION_LIFTED, ROUTE_RULE, TAKEN_OVER};
+use flocker_records::annotations::{ISOLATION_LIFTED, ROUTE_RULE, TAKEN_OVER, remove_about};
 use flocker_records::projects;
 
 use crate::annotations::{
@@ -125,11 +125,7 @@ pub fn forget_past(view: &MapView, project: &Name) -> Vec<Annotation> {
     let all = released(view, project);
     let ids = all.iter().flat_map(Definitions::specs).map(|service| service.id);
     let gone = ids.filter(|id| view.service(id).is_none());
-    let gone = BTreeSet::from_iter(gone.map(|id| id.to_string()));
-    // Every family that is about a service has its id as a part of the key.
-    let paths = view.annotations(String::new()).map(|(path, _)| path);
-    let paths = paths.filter(|path| path.split('/').any(|part| gone.contains(part)));
-    changes.extend(paths.map(|path| Annotation::remove(path.to_owned())));
+    changes.extend(remove_about(view, gone));
     changes
 }
 
