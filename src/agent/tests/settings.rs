@@ -16,7 +16,8 @@ const SETTINGS: [(&str, &str, &str); 7] = [
     ("maintenance on -p test", "--message later", "--message="),
     ("maintenance on -p test", "--allow 192.0.2.0/24", "--allow="),
     ("maintenance on -p test", "--retry-after 1h", "--retry-after 5m"),
-    ("notify add ops URL", "--type ntfy", "--type webhook"),
+    // The simulator has no TCP, so nothing is sent there.
+    ("notify add ops http://127.0.0.1:9/", "--type ntfy", "--type webhook"),
     ("route add tcp://:7000 web -p test", "--proxy-protocol", "--reset"),
     ("volume set data -p test --replicas 0", "--failover manual", "--failover auto"),
     ("node label node-1 disk=ssd", "rack=a", "rack-"),
@@ -39,10 +40,7 @@ async fn a_command_keeps_the_settings_that_it_leaves_out() {
     cluster.up(FILE).await;
     cluster.settle().await;
     let node = &cluster.nodes[0];
-    let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/", receiver.local_addr().unwrap());
     for (command, change, reset) in SETTINGS {
-        let command = command.replace("URL", &url);
         let after = async |options: &str| {
             node.run(&format!("flocker {command} {options}")).await.unwrap();
             stored(node).await

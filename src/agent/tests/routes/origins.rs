@@ -122,7 +122,7 @@ async fn the_release_knows_the_routes_of_release_0_5() {
 
 #[tokio::test]
 async fn a_deployment_without_a_project_ends_the_routes_of_its_services() {
-    let cluster = TestCluster::without_controllers(1).await;
+    let cluster = TestCluster::start(1).await;
     let deploy = async |service: &str, routes: &str| {
         let text = format!(
             "services: {{{service}: {{command: [serve], x-flocker: {{routes: [{routes}]}}}}}}"

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flocker_protocol::upgrade::{ProjectFile, Question};
-use flocker_records::annotations::ROUTE_FROM_FILE;
+use flocker_records::annotations::{ROUTE_FROM_FILE, ROUTE_RULE};
 use flocker_records::view::sites_of;
 use flocker_releases_core::upgrade::effects;
 
@@ -37,10 +37,11 @@ async fn a_dry_run_names_exactly_the_routes_that_end_or_get_a_restriction() {
     cluster.up(&file(RESTRICTED, deleted)).await;
     cluster.settle().await;
 
+    // Release 0.5 stored no origins, and no restriction for the added host.
     let view = node.cx.map_view();
-    let origins =
-        Vec::from_iter(ROUTE_FROM_FILE.keys(&view).map(|url| ROUTE_FROM_FILE.remove(&url)));
-    node.cx.map.edit_annotated(&[], &origins).unwrap();
+    let origins = ROUTE_FROM_FILE.keys(&view).map(|url| ROUTE_FROM_FILE.remove(&url));
+    let added = ROUTE_RULE.remove(&"http://www.a.x".to_owned());
+    node.cx.map.edit_annotated(&[], &Vec::from_iter(origins.chain([added]))).unwrap();
     let view = node.cx.map_view();
     let mut rules = sites_of(&view).rules();
     rules.retain(|url, _| url == "http://a.x");
