@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flocker::api::{ServiceState, Status};
-use flocker_base::{Clock as _, SystemClock};
+use flocker_base::{Clock as _, SystemClock, durable};
 use flocker_chaos::harness::mesh::{HOST, LEASE, Mesh, PATIENCE, running_on, since};
 use flocker_chaos::workload::http::{Failure, HttpClient};
 use flocker_chaos::{millis, say};
@@ -91,7 +91,10 @@ async fn short_of_files(mesh: &mut Mesh) -> Result<()> {
         "services: {{another: {{command: [{binary:?}, tally], volumes: ['more:/data'], \
          x-flocker: {{health: /healthz}}}}}}\nvolumes: {{more: {{}}}}\n"
     );
-    mesh.deploy_text(0, &another).await?;
+    // In the same project, this file would end the first service's route.
+    let file = mesh.folder().join("another.yaml");
+    durable::write_plain(&file, another.as_bytes(), 0o600)?;
+    mesh.nodes()[0].run(&["deploy", "-p", "another", "-f", &file.display().to_string()]).await?;
     let run = |s: &Status| {
         s.services.len() == 2 && s.services.iter().all(|s| s.state == ServiceState::Running)
     };
