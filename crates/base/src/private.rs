@@ -32,6 +32,23 @@ impl<T> fmt::Debug for Private<T> {
     }
 }
 
+/// Implements `Debug` for a struct with private fields. Each field must be listed, so a new one cannot be printed by
+/// accident.
+#[macro_export]
+macro_rules! debug_with_private_fields {
+    ($type:ident, harmless: [$($harmless:ident),*], private: [$($private:ident),*]) => {
+        impl ::std::fmt::Debug for $type {
+            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                let Self { $($harmless,)* $($private,)* } = self;
+                f.debug_struct(stringify!($type))
+                    $(.field(stringify!($harmless), $harmless))*
+                    $(.field(stringify!($private), &$crate::Private::new($private)))*
+                    .finish()
+            }
+        }
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -39,5 +56,16 @@ mod tests {
     #[test]
     fn debug_output_has_no_value() {
         assert_eq!(format!("{:?}", Some(Private::new("hunter2"))), "Some((hidden))");
+    }
+
+    #[test]
+    fn debug_output_of_a_struct_has_only_its_harmless_values() {
+        struct Login {
+            port: u16,
+            password: &'static str,
+        }
+        debug_with_private_fields!(Login, harmless: [port], private: [password]);
+        let login = Login { port: 1, password: "hunter2" };
+        assert_eq!(format!("{login:?}"), "Login { port: 1, password: (hidden) }");
     }
 }

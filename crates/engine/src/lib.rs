@@ -82,7 +82,7 @@ cfg_if::cfg_if! {
 const MAX_START_TIME: Duration = Duration::from_secs(600);
 
 /// Everything needed to start a service once.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Launch {
     /// Which service.
@@ -120,6 +120,12 @@ pub struct Launch {
     #[serde(skip)]
     pub secrets: Vec<SecretFile>,
 }
+
+flocker_base::debug_with_private_fields!(
+    Launch,
+    harmless: [service, name, volume, epoch, folder, host, stop_grace, container, one_of, wanted_as, secrets],
+    private: [command, environment, health_path]
+);
 
 /// A service that runs many times at once, each without a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

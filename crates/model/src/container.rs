@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ContainerOptions;
 
 /// The desired configuration of a container. Omitted settings default to those of the image.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ContainerSpec {
@@ -45,6 +45,12 @@ pub struct ContainerSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<ImagePin>,
 }
+
+flocker_base::debug_with_private_fields!(
+    ContainerSpec,
+    harmless: [image, port, ports, memory, cpus, links, pin],
+    private: [entrypoint, user, working_dir, check, options]
+);
 
 impl ContainerSpec {
     /// The name under which nodes keep its image.

@@ -255,7 +255,7 @@ pub enum PlacementState {
 }
 
 /// A service as its owner wants it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
     /// Its id, never reused.
     pub id: ServiceId,
@@ -291,6 +291,12 @@ pub struct ServiceSpec {
     #[serde(default)]
     pub secrets: Vec<SecretUse>,
 }
+
+flocker_base::debug_with_private_fields!(
+    ServiceSpec,
+    harmless: [id, name, volume, stop_grace, engine, instances, member, stopped, restarts, secrets],
+    private: [command, environment, health_path]
+);
 
 const fn one() -> u16 {
     1

@@ -134,12 +134,12 @@ impl World {
     /// All that users have defined.
     fn definitions(&self) -> String {
         let view = self.node().cx.map_view();
-        let services = Vec::from_iter(view.services().map(|it| &it.spec));
+        let services = json!(Vec::from_iter(view.services().map(|it| &it.spec)));
         let volumes = Vec::from_iter(view.volumes().map(|it| &it.spec));
         let routes = Vec::from_iter(view.routes().map(|it| &it.spec));
         let projects = Vec::from_iter(view.projects().map(|it| &it.spec));
         let secrets = Vec::from_iter(view.secrets().map(|it| (&it.spec.name, &it.spec.sealed)));
-        format!("{services:?} {volumes:?} {routes:?} {projects:?} {secrets:?}")
+        format!("{services} {volumes:?} {routes:?} {projects:?} {secrets:?}")
     }
 }
 

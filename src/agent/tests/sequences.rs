@@ -322,7 +322,7 @@ impl Sequence<'_> {
     async fn records(&self) -> String {
         let node = &self.cluster.nodes[0];
         let services: Vec<_> = node.cx.map_view().services().map(|own| own.spec.clone()).collect();
-        format!("{:?} {services:?}", node.api.names().await)
+        format!("{:?} {}", node.api.names().await, serde_json::json!(services))
     }
 
     /// Follows a deployment in the model. Returns the earlier mounts of the services whose targets changed.
