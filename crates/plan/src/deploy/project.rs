@@ -22,6 +22,7 @@ pub mod endpoints;
 mod ensembles;
 mod groups;
 mod guesses;
+pub mod files;
 pub mod history;
 mod homes;
 pub mod identity;

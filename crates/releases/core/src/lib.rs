@@ -19,6 +19,7 @@ mod access_rules;
 pub mod annotations;
 pub mod definitions;
 pub mod fates;
+pub mod files;
 pub mod origins;
 pub mod passes;
 pub mod purge;

@@ -87,7 +87,7 @@ pub(crate) fn last_definitions(view: &MapView, project: &Name) -> Vec<Definition
     releases.filter_map(|release| Some(release.body(view, project)?.definitions)).collect()
 }
 
-fn released(view: &MapView, project: &Name) -> Vec<Definitions> {
+pub(crate) fn released(view: &MapView, project: &Name) -> Vec<Definitions> {
     let releases = whole(view, project).into_iter();
     releases.filter_map(|release| Some(release.body(view, project)?.definitions)).collect()
 }

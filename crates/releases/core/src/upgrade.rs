@@ -33,7 +33,7 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
         }
         let deployed = present(view, &project.name);
         let file = question.files.iter().find(|file| file.name == project.name);
-        compare(&deployed, file, &mut effects);
+        compare(view, &deployed, file, &mut effects);
         let by_command = deployed.active_routes().filter(|route| !is_from_file(route));
         added.extend(by_command.map(|route| url(&route.spec.key)));
     }
@@ -80,12 +80,17 @@ fn restricted_once_added(view: &MapView, added: &BTreeSet<String>) -> BTreeSet<S
 }
 
 /// Adds what the next deployment of a project changes although its file has not changed.
-fn compare(deployed: &Definitions, file: Option<&ProjectFile>, effects: &mut Effects) {
+fn compare(view: &MapView, deployed: &Definitions, file: Option<&ProjectFile>, effects: &mut Effects) {
+    let mut files = crate::files::of_project(view, &deployed.project.name);
+    if let Some(file) = file {
+        files.record(None, file.secrets.keys().cloned().collect(), &file.disabled_services);
+    }
     for service in deployed.specs() {
         let key = name_in_file(&deployed.project, service);
         let own = deployed.active_routes().filter(|route| route.service == service.name);
         let routes = own.filter(|route| is_from_file(route)).map(|route| &route.spec.key);
-        let Some(file) = file.filter(|file| !file.disabled_services.contains(key)) else {
+        // A file says nothing of the services that it leaves out, or that another file has.
+        let Some(file) = file.filter(|file| file.secrets.contains_key(key) || !files.has(key)) else {
             effects.not_compared.extend(routes.map(url));
             if service.secrets.iter().any(|secret| secret.mode == FORMER_MODE) {
                 effects.not_compared.insert(service.name.to_string());

@@ -1,6 +1,6 @@
 //! A route from the file ends with it, and a route from a command stays.
 
-use flocker_records::annotations::ROUTE_FROM_FILE;
+use flocker_records::annotations::{PROJECT, ROUTE_FROM_FILE};
 
 use super::lifetime::{file, run};
 use crate::agent::wiring::testing::TestCluster;
@@ -106,6 +106,25 @@ async fn another_file_with_the_same_project_name_keeps_its_routes() {
     // A file that shares a service or its name is a new version.
     assert_eq!(deploy("renamed.yaml", &[web]).await, "http://a.x http://c.x");
     assert_eq!(deploy("b.yaml", &[("news", "http://d.x")]).await, "http://a.x http://d.x");
+}
+
+/// Release 0.5 has recorded no files, and a caller of the API need not name one.
+#[tokio::test]
+async fn the_releases_know_which_services_were_in_one_file() {
+    let cluster = TestCluster::with_containers(1).await;
+    let web = ("web", "http://a.x");
+    let other = file(&[("blog", "http://c.x")]);
+    cluster.up(&file(&[web, ("adminer", "http://b.x")])).await;
+    cluster.up(&other).await;
+    let map = &cluster.nodes[0].cx.map;
+    let project: flocker_base::Name = "test".parse().unwrap();
+    let mut history = PROJECT.readable(&cluster.nodes[0].cx.map_view(), &project).unwrap();
+    history.files.retain(|_| false);
+    map.edit_annotated(&[], &[PROJECT.set(&project, &history)]).unwrap();
+
+    assert!(planned_removals(&cluster, &other).await.is_empty());
+    cluster.up(&file(&[web])).await;
+    assert_eq!(routes(&cluster), "http://a.x http://c.x");
 }
 
 /// Release 0.5 has recorded the origin of a route only in the project's release.

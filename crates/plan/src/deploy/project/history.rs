@@ -10,6 +10,7 @@ use flocker_model::ProjectSpec;
 use serde::{Deserialize, Serialize};
 
 use super::application::Fingerprint;
+use super::files::Files;
 use super::mounts::Mounts;
 
 /// A project that release 0.2 deployed last has none.
@@ -18,9 +19,9 @@ use super::mounts::Mounts;
 pub struct History {
     /// The project's directory, if the client reported it.
     pub directory: Option<String>,
-    /// The services of each Compose file that shares the project's name, by the file's name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub files: BTreeMap<String, BTreeSet<Name>>,
+    /// The Compose files that share the project's name.
+    #[serde(skip_serializing_if = "Files::is_empty")]
+    pub files: Files,
     /// The keys of the file's volumes that the record has under another key.
     pub aliases: BTreeMap<Name, Name>,
     /// The file's volumes that belong to other projects.
@@ -56,29 +57,7 @@ impl History {
     /// Whether a service of the project was deleted from its file, and not only left out of this deployment.
     #[must_use]
     pub fn is_deleted(&self, key: &Name) -> bool {
-        !self.services.contains_key(key) && self.files.values().all(|keys| !keys.contains(key))
-    }
-
-    /// Records which file this deployment is from. An earlier file is a version of it if they share their name or
-    /// a service.
-    pub fn record_file(
-        &mut self,
-        last: Option<&Self>,
-        file: Option<&str>,
-        project: &Project,
-        record: &ProjectSpec,
-    ) {
-        let last = last.filter(|last| !last.is_inherited);
-        self.files = last.map(|last| last.files.clone()).unwrap_or_default();
-        let mut own = file.and_then(|name| self.files.remove(name)).unwrap_or_default();
-        own.retain(|key| project.disabled_services.contains(key));
-        own.extend(project.deployment.services.iter().map(|draft| draft.name.clone()));
-        self.files.retain(|_, keys| {
-            keys.is_disjoint(&own) && keys.iter().any(|key| record.services.contains_key(key))
-        });
-        if let Some(name) = file {
-            self.files.insert(name.to_owned(), own);
-        }
+        !self.services.contains_key(key) && !self.files.has(key)
     }
 
     /// Keeps what `last` knows of the services that this deployment leaves out, and of their volumes.

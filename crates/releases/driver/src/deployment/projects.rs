@@ -28,6 +28,7 @@ use flocker_plan::deploy::project::{
 };
 use flocker_plan::deploy::{mounts_whole, volume_changes};
 use flocker_plan::model::Decode as _;
+use flocker_plan::deploy::project::files::Files;
 use flocker_records::annotations::PROJECT;
 use flocker_records::lifecycle::{named, schedule};
 use flocker_records::projects;
@@ -186,6 +187,18 @@ impl<'a> Setting<'a> {
         Ok(Self { mesh, cloning, history, origin, warning })
     }
 
+    /// The project's Compose files, once this one is deployed.
+    fn files(&self, view: &MapView, request: &ProjectRequest, resolved: &Resolved) -> Files {
+        let project = &request.project;
+        let place = self.origin.directory.zip(self.origin.file);
+        let path = place.map(|(directory, file)| format!("{directory}/{file}"));
+        let deployed = project.deployment.services.iter().map(|draft| draft.name.clone());
+        let mut files = flocker_releases_core::files::of_project(view, &project.name);
+        files.record(path, deployed.collect(), &project.disabled_services);
+        files.retain(|key| resolved.record.services.contains_key(key));
+        files
+    }
+
     fn resolve(
         &self,
         cx: &Context,
@@ -229,12 +242,7 @@ impl<'a> Setting<'a> {
         }
         let known = || self.history.as_ref()?.directory.clone();
         resolution.history.directory = self.origin.directory.map(str::to_owned).or_else(known);
-        resolution.history.record_file(
-            self.history.as_ref(),
-            self.origin.file,
-            &request.project,
-            &resolution.resolved.record,
-        );
+        resolution.history.files = self.files(&cx.map_view(), request, &resolution.resolved);
         resolution.history.is_spread = request.project.is_spread();
         let (view, mut names) = (cx.map_view(), resolution.resolved.record.services.values());
         resolution.history.has_compose_names =
