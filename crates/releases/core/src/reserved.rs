@@ -9,7 +9,7 @@ use flocker_base::Name;
 use flocker_gossip::map::MapView;
 use flocker_manifest::naming::Naming;
 use flocker_manifest::route::rules::{url, with_rule};
-use flocker_model::{ContainerOptions, PublishedPort, RouteKey};
+use flocker_model::{ContainerOptions, PublishedPort, RouteKey, ServiceSpec};
 use flocker_records::isolation;
 
 use crate::definitions::Definitions;
@@ -46,9 +46,16 @@ impl<'a> Reserved<'a> {
         self.is_isolated || endpoints.flat_map(|own| &own.ports).any(|own| own.overlaps(port))
     }
 
-    /// An isolated clone's `container_name` remains a host name in its own networks.
+    /// A `container_name` that it does not get remains a host name in its own networks.
     pub fn drop_container_name(&self, options: &mut ContainerOptions) {
-        if self.is_isolated {
+        let wanted = Naming::of(options).and_then(|own| own.container);
+        let has_it = |service: &ServiceSpec| {
+            wanted.is_some() && Naming::of(service.options()).and_then(|own| own.container) == wanted
+        };
+        // The ordinary checks decide about a name that is in use.
+        let is_reserved = self.source.iter().flat_map(Definitions::specs).any(has_it)
+            && !self.view.services().any(|service| has_it(&service.spec));
+        if self.is_isolated || is_reserved {
             let label = Naming::of(options).and_then(|own| Naming::label(own.project, None));
             options.set_label(Naming::LABEL, label);
         }

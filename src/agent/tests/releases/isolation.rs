@@ -158,6 +158,23 @@ async fn an_open_clone_takes_only_addresses_that_its_source_did_not_have() {
 }
 
 #[tokio::test]
+async fn an_open_clone_leaves_its_source_the_container_name() {
+    let cluster = TestCluster::with_containers(1).await;
+    let file = "services: {web: {image: web, container_name: shop}}";
+    let is_named = || {
+        let view = cluster.nodes[0].cx.map_view();
+        let mut namings = view.services().filter_map(|own| Naming::of(own.spec.options()));
+        namings.any(|naming| naming.container.is_some())
+    };
+    cluster.up(file).await;
+    assert!(is_named());
+    cluster.nodes[0].run("flocker down -p test").await.unwrap();
+    let source = CloneSource { allow_network: true, ..CloneSource::new(name("test"), None) };
+    cluster.try_up_as("copy", file, |request| request.clone_from = Some(source)).await.unwrap();
+    assert!(!is_named());
+}
+
+#[tokio::test]
 async fn a_rollback_brings_no_address_from_before_the_isolation() {
     let cluster = TestCluster::with_containers(1).await;
     let node = &cluster.nodes[0];
