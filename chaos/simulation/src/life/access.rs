@@ -115,8 +115,10 @@ impl Life {
             return;
         }
         let url = Url::Http(COPY_HOST, "");
-        let copies =
-            Vec::from_iter(sources.iter().flat_map(|source| source.copies_with_route(url)));
+        let mut copies = BTreeSet::new();
+        for present in &self.present.sites {
+            copies.extend(sources.iter().flat_map(|source| source.copies_with_route(url, present)));
+        }
         let outcome = find_matches(&Vec::from_iter(copies.iter().map(table_of_copy))).await;
         let outcome = outcome.map(drop).map_err(|why| format!("{}: {why}", self.step));
         let mut history = history();

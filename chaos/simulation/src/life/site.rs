@@ -227,7 +227,7 @@ impl Site {
 
     pub(super) fn down(&self) -> Self {
         let Self { has_guest, added, lasting, .. } = self.clone();
-        Self { has_guest, added, lasting, ..Self::default() }
+        self.keeping_copies(Self { has_guest, added, lasting, ..Self::default() })
     }
 
     pub(super) fn with_guest(&self) -> Self {
@@ -235,8 +235,8 @@ impl Site {
     }
 
     /// A clone or a drill, with this route. A restriction that has outlived its route counts if the copy has its
-    /// service, so there is one for each choice of those services.
-    pub(super) fn copies_with_route(&self, url: Url) -> Vec<Self> {
+    /// service, so there is one for each choice of those services. `present` is the original now.
+    pub(super) fn copies_with_route(&self, url: Url, present: &Self) -> Vec<Self> {
         let mut choices = BTreeSet::from([BTreeSet::from([MAIN])]);
         for last in self.lasting.values() {
             for mut services in choices.clone() {
@@ -249,14 +249,21 @@ impl Site {
         served
             .rules
             .retain(|(service, at), rule| !rule.is_empty() || self.routes.get(at) == Some(service));
-        let copies = choices
-            .iter()
-            .flat_map(|services| [self, &served].map(|site| site.copy_with_route(url, services)));
+        // So may a whole host without a rule.
+        let mut sites = vec![self.clone(), served];
+        for mut site in sites.clone() {
+            site.rules.retain(|(_, at), rule| !rule.is_empty() || !above(*at).is_empty());
+            sites.push(site);
+        }
+        let copies = choices.iter().flat_map(|services| {
+            sites.iter().map(move |site| site.copy_with_route(url, services, present))
+        });
         Vec::from_iter(BTreeSet::from_iter(copies))
     }
 
-    /// The main service has its own restrictions, and those that it inherits within the project.
-    fn copy_with_route(&self, url: Url, services: &BTreeSet<Name>) -> Self {
+    /// The main service has its own restrictions, and those that it inherits. Where its file says nothing, the
+    /// original's present rules count.
+    fn copy_with_route(&self, url: Url, services: &BTreeSet<Name>, present: &Self) -> Self {
         let mut defined = self.rules.clone();
         for (at, last) in &self.lasting {
             if services.contains(last.service) && restricts(&last.rule) {
@@ -269,7 +276,11 @@ impl Site {
         let written = |at: Url| {
             let all = defined.iter().filter(|((_, own), _)| *own == at);
             let all = all.map(|((service, _), rule)| Route { service, rule: rule.clone() });
-            all.max_by_key(|route| (restricts(&route.rule), route.service == MAIN))
+            let own = all.max_by_key(|route| (restricts(&route.rule), route.service == MAIN));
+            let outside = present.written(at).filter(|route| restricts(&route.rule));
+            let outside =
+                outside.map(|route| Route { rule: rule_with(guards_of(&route.rule)), ..route });
+            own.clone().filter(|route| !route.rule.is_empty()).or(outside).or(own)
         };
         let own = defined.keys().copied().filter(|(service, _)| *service == MAIN);
         let rules = own.map(|key| (key, rule_with(inherited(key.1, written)))).collect();
@@ -386,7 +397,31 @@ impl Site {
             all.extend(outcomes);
         }
         let release = |own: Self| Self { released: own.routes.clone(), ..own }.remembered();
-        all.into_iter().map(release).collect()
+        all.into_iter().map(release).map(|next| self.keeping_copies(next)).collect()
+    }
+
+    /// `down` and a way back lift nothing on an added host, even if they end the route that it has a restriction from.
+    fn keeping_copies(&self, mut next: Self) -> Self {
+        let sources = self.sources();
+        let preferred = Some(HOSTS[0]);
+        let mut kept = Vec::new();
+        for url in HOSTS.into_iter().flat_map(|host| PATHS.map(|path| Url::Http(host, path))) {
+            if self.copied(url, &sources, preferred).is_empty() {
+                continue;
+            }
+            let was = self.guards(url, preferred);
+            let now = if next.serving(url).is_some() {
+                next.guards(url, preferred)
+            } else {
+                let last = once(url).chain(above(url)).find_map(|at| next.restriction(at));
+                last.map(|last| guards_of(&last.rule)).unwrap_or_default()
+            };
+            if !was.is_subset(&now) {
+                kept.push((url, Route { service: MAIN, rule: rule_with(was) }));
+            }
+        }
+        next.lasting.extend(kept);
+        next
     }
 
     /// A way back meets a URL that was a file's in one state, and a command's in the other. Either may decide.
@@ -433,10 +468,17 @@ impl Site {
         all
     }
 
-    /// Makes the present rules last. An open rule replaces no restriction.
+    /// Makes the present rules last. An open rule replaces no restriction, and nor does a part of it.
     fn remembered(mut self) -> Self {
         for (url, route) in self.own_rules() {
-            if restricts(&route.rule) || self.restriction(url).is_none() {
+            let is_stricter = |last: &Route| {
+                let is_part = last.service == route.service
+                    && last.rule != route.rule
+                    && !self.routes.contains_key(&url)
+                    && guards_of(&route.rule).is_subset(&guards_of(&last.rule));
+                is_part || !restricts(&route.rule)
+            };
+            if !self.restriction(url).is_some_and(is_stricter) {
                 self.lasting.insert(url, route);
             }
         }

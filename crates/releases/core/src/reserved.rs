@@ -50,7 +50,8 @@ impl<'a> Reserved<'a> {
     pub fn drop_container_name(&self, options: &mut ContainerOptions) {
         let wanted = Naming::of(options).and_then(|own| own.container);
         let has_it = |service: &ServiceSpec| {
-            wanted.is_some() && Naming::of(service.options()).and_then(|own| own.container) == wanted
+            wanted.is_some()
+                && Naming::of(service.options()).and_then(|own| own.container) == wanted
         };
         // The ordinary checks decide about a name that is in use.
         let is_reserved = self.source.iter().flat_map(Definitions::specs).any(has_it)

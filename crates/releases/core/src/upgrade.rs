@@ -80,7 +80,12 @@ fn restricted_once_added(view: &MapView, added: &BTreeSet<String>) -> BTreeSet<S
 }
 
 /// Adds what the next deployment of a project changes although its file has not changed.
-fn compare(view: &MapView, deployed: &Definitions, file: Option<&ProjectFile>, effects: &mut Effects) {
+fn compare(
+    view: &MapView,
+    deployed: &Definitions,
+    file: Option<&ProjectFile>,
+    effects: &mut Effects,
+) {
     let mut files = crate::files::of_project(view, &deployed.project.name);
     if let Some(file) = file {
         files.record(None, file.secrets.keys().cloned().collect(), &file.disabled_services);
@@ -90,7 +95,8 @@ fn compare(view: &MapView, deployed: &Definitions, file: Option<&ProjectFile>, e
         let own = deployed.active_routes().filter(|route| route.service == service.name);
         let routes = own.filter(|route| is_from_file(route)).map(|route| &route.spec.key);
         // A file says nothing of the services that it leaves out, or that another file has.
-        let Some(file) = file.filter(|file| file.secrets.contains_key(key) || !files.has(key)) else {
+        let Some(file) = file.filter(|file| file.secrets.contains_key(key) || !files.has(key))
+        else {
             effects.not_compared.extend(routes.map(url));
             if service.secrets.iter().any(|secret| secret.mode == FORMER_MODE) {
                 effects.not_compared.insert(service.name.to_string());

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use flocker_base::Name;
 use flocker_manifest::route::rules::{Address, Rule};
 
-use crate::sites::{Closed, InForce, Inherited, Sites, StoredRule, StoredRules};
+use crate::sites::{Closed, InForce, Inherited, Sites, StoredRule, StoredRules, Target};
 
 #[cfg(test)]
 mod tests;
@@ -61,9 +61,26 @@ pub fn review(
         !is_own(own) || own.rule.restricts() || !share_with.is_empty() || !lifts.is_empty()
     });
     let after = after.with_stored(stored.clone());
+    if matches!(authority, Authority::GoingBack | Authority::Removal) {
+        stored.extend(endangered(before, &after, projects));
+    }
+    let after = after.with_stored(stored.clone());
     let mut warnings = differences(before, &after, authority);
     warnings.extend(bypasses(before, &after, authority));
     Review { stored, warnings }
+}
+
+/// The restrictions of added routes that a change would lift, because it ends the routes that they are copied from.
+fn endangered(before: &Sites<'_>, after: &Sites<'_>, projects: &[Option<&Name>]) -> StoredRules {
+    let old = before.in_force();
+    let new = after.in_force();
+    let copies = old.0.iter().filter(|(_, target)| target.is_copied());
+    let all = copies.filter_map(|(address, target)| {
+        let was = stored_rule(before, target, projects)?;
+        let now = restriction(after, &new, *address).unwrap_or_default();
+        (!lost_checks(&was.rule, &now).is_empty()).then(|| (address.to_string(), was))
+    });
+    all.collect()
 }
 
 /// The ways round a restriction that are new. A deployment names all those of its services.
@@ -80,22 +97,33 @@ fn bypasses(before: &Sites<'_>, after: &Sites<'_>, authority: &Authority) -> Vec
 /// The rule that the routes of these projects give each address.
 fn declared(sites: &Sites<'_>, projects: &[Option<&Name>]) -> StoredRules {
     let all = sites.declared().0.into_iter().filter_map(|(address, target)| {
-        let project = sites.project_of(target.service);
-        let service = sites.name_of(target.service).filter(|_| projects.contains(&project))?;
-        let stored = StoredRule {
-            project: project.cloned(),
-            service: service.clone(),
-            rule: target.rule.ok()?,
-        };
-        Some((address.to_string(), stored))
+        Some((address.to_string(), stored_rule(sites, &target, projects)?))
     });
     all.collect()
 }
 
-/// Stores rules, but replaces no restriction with an open rule.
+/// The rule of a target, if it is known and belongs to one of these projects.
+fn stored_rule(
+    sites: &Sites<'_>,
+    target: &Target,
+    projects: &[Option<&Name>],
+) -> Option<StoredRule> {
+    let project = sites.project_of(target.service);
+    let service = sites.name_of(target.service).filter(|_| projects.contains(&project))?;
+    let rule = target.rule.clone().ok()?;
+    Some(StoredRule { project: project.cloned(), service: service.clone(), rule })
+}
+
+/// Stores rules, but replaces no restriction with an open rule, or with a part of itself.
 fn remember(stored: &mut StoredRules, rules: StoredRules) {
     for (url, new) in rules {
-        if new.rule.restricts() || stored.get(&url).is_none_or(|old| !old.rule.restricts()) {
+        let is_stricter = |old: &StoredRule| {
+            let is_part = old.service == new.service
+                && new.rule.below(&old.rule) == old.rule
+                && !lost_checks(&old.rule, &new.rule).is_empty();
+            old.rule.restricts() && (is_part || !new.rule.restricts())
+        };
+        if !stored.get(&url).is_some_and(is_stricter) {
             stored.insert(url, new);
         }
     }

@@ -71,8 +71,9 @@ struct Service<'a> {
     rules: Rules,
     /// It has rules, but this release cannot read them.
     is_unreadable: bool,
-    /// Its project is a clone or a drill, which has the rules of its file without the routes.
-    is_copy: bool,
+    /// Set in a clone or a drill, which has the rules of its file without the routes. It is the name of the same
+    /// service in the source, or its own if the source has none.
+    original: Option<&'a Name>,
 }
 
 impl Service<'_> {
@@ -96,7 +97,9 @@ impl<'a> Sites<'a> {
         projects: &mut dyn Iterator<Item = &'a ProjectSpec>,
     ) -> Self {
         let mut owners = BTreeMap::new();
+        let mut by_name = BTreeMap::new();
         for project in projects {
+            by_name.insert(&project.name, project);
             owners.extend(project.services.values().map(|name| (name, project)));
         }
         let (hosts, stored) = Default::default();
@@ -105,10 +108,16 @@ impl<'a> Sites<'a> {
             let unit = service.member.as_ref().map_or(&service.name, |member| &member.set);
             let rules = Rules::of(service.options());
             let owner: Option<&'a ProjectSpec> = owners.get(unit).copied();
+            let original = owner.and_then(|copy| {
+                let source = by_name.get(copy.cloned_from.as_ref()?).copied();
+                let key = copy.services.iter().find(|(_, name)| *name == unit).map(|(key, _)| key);
+                let name = source.zip(key).and_then(|(source, key)| source.services.get(key));
+                Some(name.unwrap_or(unit))
+            });
             let details = Service {
                 name: &service.name,
                 project: owner.map(|project| &project.name),
-                is_copy: owner.is_some_and(|project| project.cloned_from.is_some()),
+                original,
                 is_unreadable: rules.0.is_empty()
                     && service.options().label(Rules::LABEL).is_some(),
                 rules,

@@ -71,3 +71,16 @@ fn a_way_back_after_down_lifts_no_restriction() {
         assert_eq!(shown(&site.without_route(ADMIN), ADMIN), "open to site");
     }
 }
+
+#[test]
+fn a_way_back_keeps_what_an_added_host_had_from_a_closed_path() {
+    let closed = deploy(&Site::default(), [(ADMIN, route("panel", &[PASSWORD]))]);
+    let earlier = deploy(&closed, []).with_route(ALIAS).remove(0);
+    let later = deploy(&earlier, [(HEALTH, route(MAIN, &[]))]);
+    for present in [later.down(), later] {
+        for site in present.returned(&earlier, &[MAIN].into(), false) {
+            let copy = Url::Http(HOSTS[2], "/admin/health");
+            assert_eq!(shown(&site, copy), "behind basic-auth to site");
+        }
+    }
+}

@@ -20,6 +20,7 @@ use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
 use flocker_gossip::model::ProjectSpec;
 use flocker_plan::deploy::project::cloning::{self, Cloning};
+use flocker_plan::deploy::project::files::Files;
 use flocker_plan::deploy::project::history::History;
 use flocker_plan::deploy::project::mounts::MountChange;
 use flocker_plan::deploy::project::rules::{prefer_one_region, rules};
@@ -28,7 +29,6 @@ use flocker_plan::deploy::project::{
 };
 use flocker_plan::deploy::{mounts_whole, volume_changes};
 use flocker_plan::model::Decode as _;
-use flocker_plan::deploy::project::files::Files;
 use flocker_records::annotations::PROJECT;
 use flocker_records::lifecycle::{named, schedule};
 use flocker_records::projects;

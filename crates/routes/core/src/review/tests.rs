@@ -315,3 +315,46 @@ fn a_deployment_names_what_it_opens_under_another_scheme_or_below_a_closed_path(
         assert!(warnings.contains(&format!("{url} is no longer restricted")), "{warnings}");
     }
 }
+
+#[test]
+fn going_back_keeps_what_an_added_route_had_from_a_closed_path() {
+    let earlier = "web http://b.x early";
+    for is_down in [false, true] {
+        let mut cluster = Cluster::default();
+        cluster.deploy("admin http://a.x/admin password");
+        cluster.deploy("web http://a.x/admin/log, web http://b.x early");
+        assert_eq!(cluster.access("http://b.x/admin/log"), "password");
+        if is_down {
+            cluster.change("", &Authority::Removal);
+        }
+        cluster.change(earlier, &Authority::GoingBack);
+        assert_eq!(cluster.access("http://b.x/admin/log"), "password");
+        assert_eq!(cluster.access("http://b.x/page"), "web");
+        let warnings = cluster.deploy(earlier);
+        assert!(warnings.contains("http://b.x/admin/log is no longer restricted"), "{warnings}");
+    }
+}
+
+#[test]
+fn a_route_that_is_added_to_a_copy_has_restrictions_from_outside_its_file() {
+    let mut other_project = Cluster::of("blog http://a.x password, web http://b.x added");
+    let mut removed_service = Cluster::of("admin http://a.x password");
+    removed_service.change("web http://b.x added", &Authority::Removal);
+    for cluster in [&mut other_project, &mut removed_service] {
+        let key: RouteKey = route::parse("http://a.x/api").unwrap();
+        crate::copies::note_route(&mut cluster.services[0].engine, &key, &[]);
+        cluster.projects[0].cloned_from = Some(name("original"));
+        assert_eq!(cluster.access("http://b.x/api/users"), "password");
+        assert_eq!(cluster.access("http://b.x/page"), "web");
+    }
+}
+
+#[test]
+fn a_route_that_is_added_to_a_copy_has_what_its_original_gets_from_a_wildcard() {
+    let mut cluster =
+        Cluster::of("blog http://*.x password, web http://a.x, admin http://b.y added");
+    cluster.projects[1] = ProjectSpec::new(name("copy"));
+    cluster.projects[1].services.insert(name("web"), name("admin"));
+    cluster.projects[1].cloned_from = Some(name("shop"));
+    assert_eq!(cluster.access("http://b.y"), "password");
+}

@@ -40,7 +40,10 @@ impl Sites<'_> {
         let own =
             all.0.iter().filter(|(_, target)| target.service == service && !target.is_copied());
         let in_force = own.filter_map(|(at, target)| Some((*at, target.rule.clone().ok()?)));
-        let rules = self.defined_rules(service).chain(self.rules_of_copy(service)).chain(in_force);
+        let is_copy = self.services.get(&service).is_some_and(|own| own.original.is_some());
+        let copied =
+            is_copy.then(|| self.rules_of_copy(service, &self.hierarchy(&self.stored, all)));
+        let rules = self.defined_rules(service).chain(copied.unwrap_or_default()).chain(in_force);
         rules.filter(|(_, rule)| rule.restricts()).collect()
     }
 }

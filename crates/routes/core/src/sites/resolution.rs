@@ -61,7 +61,7 @@ impl Target {
     }
 
     /// Whether its restrictions repeat those of another route of its service.
-    pub(super) fn is_copied(&self) -> bool {
+    pub(crate) fn is_copied(&self) -> bool {
         self.inherited == Some(Inherited::FromService)
     }
 
@@ -249,16 +249,21 @@ impl Sites<'_> {
             let in_effect =
                 of_file.filter_map(|own| Some((own.address, hierarchy.in_effect(own.address)?)));
             // The first rule for a path counts. A stored one may be another added host's copy, which inherits nothing.
-            let rules = in_effect.chain(self.rules_of_copy(service)).chain(outlived);
+            let rules = in_effect.chain(self.rules_of_copy(service, &hierarchy)).chain(outlived);
             self.copy_restrictions(entry, rules, all);
         }
     }
 
-    /// The rules that a service of a copy would have if its project had the routes of its file.
-    pub(super) fn rules_of_copy(&self, id: ServiceId) -> Vec<(Address<'_>, Rule)> {
-        if !self.services.get(&id).is_some_and(|own| own.is_copy) {
+    /// The rules that a service of a copy would have if its project had the routes of its file. Where that file says
+    /// nothing, the cluster's rules count, whichever project or removed service they come from.
+    pub(super) fn rules_of_copy<'s>(
+        &'s self,
+        id: ServiceId,
+        cluster: &Hierarchy<'s>,
+    ) -> Vec<(Address<'s>, Rule)> {
+        let Some(original) = self.services.get(&id).and_then(|own| own.original) else {
             return Vec::new();
-        }
+        };
         let project = self.project_of(id);
         let others = self.services.keys().copied().filter(|own| self.project_of(*own) == project);
         let mut declared = BTreeMap::new();
@@ -271,13 +276,36 @@ impl Sites<'_> {
                 }
             }
         }
+        for (address, other) in &cluster.0 {
+            let Some(mut rule) = other.rule.clone() else { continue };
+            // Only the copy's own file makes exceptions.
+            rule.lifts.clear();
+            if let Some(asked) = rule.forward_auth.as_mut().filter(|own| own.project.is_none()) {
+                asked.project = other.project.cloned();
+            }
+            let known = declared.get(address);
+            if known.is_none_or(|own| rule.restricts() && own.rule == Some(Rule::default())) {
+                declared.insert(*address, Declared { rule: Some(rule), ..*other });
+            }
+        }
         let hierarchy = Hierarchy(declared);
-        let defined = self.defined_rules(id);
-        defined.filter_map(|(address, _)| Some((address, hierarchy.in_effect(address)?))).collect()
+        // The copy has noted a whole host only if the wildcard above it is in its own file.
+        let below_wildcard = self.entries().filter(|own| {
+            !own.is_added
+                && !self.above(own.address.host).is_empty()
+                && self.name_of(own.spec.service) == Some(original)
+        });
+        let defined = self.defined_rules(id).map(|(address, _)| address);
+        let addresses = defined.chain(below_wildcard.map(|own| own.address));
+        addresses.filter_map(|address| Some((address, hierarchy.in_effect(address)?))).collect()
     }
 
     /// What each address says for itself. A closed one has its last known rule.
-    fn hierarchy<'s>(&'s self, stored: &'s StoredRules, all: &InForce<'s>) -> Hierarchy<'s> {
+    pub(super) fn hierarchy<'s>(
+        &'s self,
+        stored: &'s StoredRules,
+        all: &InForce<'s>,
+    ) -> Hierarchy<'s> {
         let mut declared = BTreeMap::new();
         for (url, own) in stored.iter().filter(|(_, own)| own.rule.restricts()) {
             let last = Declared {
@@ -337,9 +365,12 @@ impl Sites<'_> {
         let Some((found, target)) = all.find(address) else { return };
         let mut target = target.clone();
         if found == address {
-            target.rule = target
-                .rule
-                .map(|own| if own.restricts() { own } else { own.restricted_like(&stored.rule) });
+            let is_copied = target.is_copied();
+            target.rule = target.rule.map(|own| match (own.restricts(), is_copied) {
+                (false, _) => own.restricted_like(&stored.rule),
+                (true, true) => own.below(&stored.rule),
+                (true, false) => own,
+            });
         } else if self.name_of(target.service) == Some(&stored.service) {
             target.rule = Ok(stored.rule.clone());
         } else {
