@@ -29,8 +29,9 @@ setup docker run -d --stop-timeout 0 --network host busybox:debian sh -c 'echo n
 
 # field CONTAINER NAME: a field of its endpoint on the bridge.
 field() { docker inspect --format "{{.NetworkSettings.Networks.bridge.$2}}" "$1"; }
-# from NETWORK COMMAND...: runs one of BusyBox's commands in a new container of Docker's own.
-from() { docker run --rm --network "$1" busybox:debian busybox timeout 3 busybox "${@:2}"; }
+# from NETWORK COMMAND...: runs one of BusyBox's commands in a new container of Docker's own. The shell stays, because
+# a container's first process would ignore the signal of `timeout`.
+from() { docker run --rm --network "$1" busybox:debian sh -c 'busybox timeout 3 busybox "$@"; exit' sh "${@:2}"; }
 ipv4=$(field payroll-db-1 IPAddress)
 ipv6=$(field payroll-web-1 GlobalIPv6Address)
 for address in "$ipv4" "[$ipv6]"; do
@@ -42,6 +43,25 @@ node=$(field payroll-web-1 Gateway)
 equal 'the default bridge reaches a published port' rows "$(from bridge wget -qO- "http://$node:7080/")"
 for address in "$node" "[$(field payroll-web-1 IPv6Gateway)]"; do
   equal "a service reaches its node at $address" node "$(flocker service exec web -- busybox timeout 5 wget -qO- "http://$address:7001/")"
+done
+
+# A neighbour takes the node's addresses, and the MAC address by which the router knows the node. Replies might go to
+# the node, so the service's own count of pings shows what arrives. A large ping arrives in fragments.
+pings() {
+  flocker service exec web -- cat /proc/net/snmp /proc/net/snmp6 |
+    awk '$1 == "Icmp:" && !column { while ($++column != "InEchos"); next }
+      $1 == "Icmp:" { sum += $column } $1 == "Icmp6InEchos" { sum += $2 } END { print sum }'
+}
+for pair in "$node $(field payroll-web-1 IPAddress)" "$(field payroll-web-1 IPv6Gateway) $ipv6"; do
+  read -r source target <<<"$pair"
+  before=$(pings)
+  setup from host ping -qc1 "$target"
+  equal "the node's ping of $target counts" $((before + 1)) "$(pings)"
+  sent=$(docker run --rm --cap-add NET_ADMIN --sysctl net.ipv6.conf.eth0.accept_dad=0 busybox:debian sh -c "
+      busybox ip link set eth0 address 02:00:00:00:00:00 && busybox ip address add $source dev eth0 &&
+      for size in 56 3000; do busybox ping -qc1 -W1 -s \$size -I $source $target; done" | grep -c '^1 packets transmitted')
+  equal "a neighbour sends from $source" 2 "$sent"
+  equal "it does not reach $target" $((before + 1)) "$(pings)"
 done
 
 secret() { flocker service exec db -- busybox stat -Lc '%u:%g %a' /run/secrets/key; }

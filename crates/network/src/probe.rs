@@ -14,6 +14,7 @@ const CONTAINER_RULES: &str = "\
 -A POSTROUTING -m connmark --mark 1 -j SNAT --to-source 192.0.2.1
 COMMIT
 *filter
+-A FORWARD -m mac --mac-source 02:00:00:00:00:00 -j ACCEPT
 -A FORWARD -j NFQUEUE --queue-bypass
 COMMIT
 ";

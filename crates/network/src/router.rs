@@ -247,6 +247,15 @@ impl Router {
         Ok(namespace)
     }
 
+    /// Lets the router tell the node's own packets from all others on Docker's bridge. This outlasts the agent.
+    ///
+    /// # Errors
+    /// If the kernel lacks a feature, or the process a privilege.
+    pub fn recognize_node(&self) -> io::Result<()> {
+        let uplink = Links::of(&self.namespace)?.by_name("uplink")?;
+        Links::of(Namespace::node()?)?.label_origins(uplink.peer)
+    }
+
     /// Installs rules. `before` are those that this agent installed last.
     ///
     /// # Errors
@@ -266,8 +275,10 @@ impl Router {
             links.add_address(LOOPBACK, (rules.range.gateway(), 32))?;
         }
         self.namespace.restore_rules(&rules.script(before), before.is_none()).await?;
-        if before.is_none_or(|before| before.ipv6 != rules.ipv6) {
-            ipv6::install(&self.namespace, &rules.ipv6).await?;
+        if before.is_none_or(|before| {
+            before.ipv6 != rules.ipv6 || before.admits_node != rules.admits_node
+        }) {
+            ipv6::install(&self.namespace, &rules.ipv6, rules.admits_node).await?;
         }
         for address in before.iter().flat_map(|before| rules.redirected_since(before)) {
             // A flow keeps its translation for as long as its client sends.

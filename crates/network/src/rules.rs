@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use flocker_base::{ServiceId, StoreId};
 use flocker_model::Link;
 
+use crate::kernel::links::NODE_MAC;
 use crate::router::Interface;
 use crate::trusted::{ROUTER_ADDRESSES, device_name};
 use crate::{Directory, Range, Service};
@@ -100,6 +101,8 @@ pub struct Rules {
     pub(crate) range: Range,
     /// The interface and address of each container that has IPv6.
     pub(crate) ipv6: Vec<(String, Ipv6Addr)>,
+    /// Whether the node may open connections from Docker's bridge.
+    pub(crate) admits_node: bool,
     /// Which SYNs wait for the agent.
     syn: Vec<String>,
     /// Which flows wait until the router has their containers' routes.
@@ -196,6 +199,14 @@ impl Rules {
         rules
     }
 
+    /// Lets the node, and nothing else on Docker's bridge, open connections to the containers. This is only safe after
+    /// [`crate::router::Router::recognize_node`].
+    pub fn admit_node(&mut self) {
+        self.admits_node = true;
+        let sender = format!("-m mac --mac-source {NODE_MAC}");
+        self.policy.push(format!("-i uplink -o c+ {sender} -m conntrack --ctstate DNAT -j ACCEPT"));
+    }
+
     /// Lets the node's ambassadors reach this service. Each sends only to its own.
     pub fn admit_ambassador(&mut self, directory: &Directory, id: ServiceId) {
         let Some(service) = directory.services.get(&id) else { return };
@@ -255,10 +266,6 @@ impl Rules {
         let only = if is_internal { format!("-d {bridge_gateway} ") } else { String::new() };
         self.policy.push(format!("-i {name} -o uplink -j CONNMARK --set-mark {mark}"));
         self.policy.push(format!("-i {name} -o uplink {only}-j ACCEPT"));
-        // Of all on Docker's bridge, only the node may open a connection.
-        self.policy.push(format!(
-            "-i uplink -o {name} -s {bridge_gateway} -m conntrack --ctstate DNAT -j ACCEPT"
-        ));
     }
 
     fn destination(&mut self, address: Ipv4Addr, id: ServiceId, service: &Service) {
@@ -391,13 +398,15 @@ mod tests {
 
     #[test]
     fn only_the_node_connects_from_dockers_bridge() {
-        let rules = Rules::of(&example::directory(), &[(interface(), WEB, false)], false);
+        let mut rules = Rules::of(&example::directory(), &[(interface(), WEB, false)], false);
+        assert!(!rules.script(None).contains("-A policy -i uplink"));
+        rules.admit_node();
         let script = rules.script(None);
         assert_eq!(
             Vec::from_iter(script.lines().filter(|rule| rule.contains("-i uplink"))),
             [
                 "-A INPUT -i uplink -j refuse",
-                "-A policy -i uplink -o c1 -s 172.17.0.1 -m conntrack --ctstate DNAT -j ACCEPT",
+                "-A policy -i uplink -o c+ -m mac --mac-source 02:00:00:00:00:00 -m conntrack --ctstate DNAT -j ACCEPT",
             ]
         );
     }

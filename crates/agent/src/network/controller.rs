@@ -298,6 +298,12 @@ async fn sweep(cx: &Context) {
 /// Installs the rules first, so that a name never resolves to an address that they refuse.
 async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
     let router = super::router(cx).await?;
+    let recognizes_node = router
+        .recognize_node()
+        .inspect_err(|error| {
+            tracing::warn!("the node cannot reach its containers' bridge addresses: {error}");
+        })
+        .is_ok();
     let (mut rules, mut inputs) = (None, None);
     loop {
         passed.notified().await;
@@ -320,6 +326,9 @@ async fn install(cx: &Context, passed: &Notify) -> anyhow::Result<()> {
         let mut next = Rules::of(&directory, &interfaces.collect::<Vec<_>>(), is_crowded);
         for (_, joined) in attached.clone().filter(|(container, _)| container.is_isolated) {
             next.isolate(&joined.interface);
+        }
+        if recognizes_node {
+            next.admit_node();
         }
         local.ambassadors.keys().for_each(|id| next.admit_ambassador(&directory, *id));
         let (_, owners, vxlan_mtu) = &limits;

@@ -7,10 +7,12 @@ use std::os::fd::AsRawFd as _;
 use super::Namespace;
 use super::netlink::{ACK, CREATE_OR_REPLACE, NESTED, Socket, attribute, find};
 
+mod origin;
 mod policy;
 mod routes;
 mod vxlan;
 
+pub(crate) use origin::NODE_MAC;
 pub use routes::node_routes;
 
 const RTM_NEWLINK: u16 = 16;

@@ -2,11 +2,11 @@
 //! another container of the router. Only the node can open a connection to it.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+use std::net::Ipv6Addr;
 
 use super::Interface;
 use crate::kernel::Namespace;
-use crate::kernel::links::Links;
+use crate::kernel::links::{Links, NODE_MAC};
 
 /// The router's address on each container's link.
 const NEXT_HOP: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
@@ -77,10 +77,11 @@ pub(super) fn attach(
 pub(super) async fn install(
     router: &Namespace,
     containers: &[(String, Ipv6Addr)],
+    admits_node: bool,
 ) -> io::Result<()> {
     // A node without IPv6 needs no ip6tables.
     if !containers.is_empty() {
-        router.restore_ipv6_rules(&rules(containers, node_address_towards)).await?;
+        router.restore_ipv6_rules(&rules(containers, admits_node)).await?;
     }
     let addresses: Vec<_> = containers.iter().map(|(_, address)| *address).collect();
     let mut links = Links::of(router)?;
@@ -91,24 +92,17 @@ pub(super) async fn install(
     }
 }
 
-/// The input of `ip6tables-restore`. `node` gives the address from which the node connects to a container.
-fn rules(containers: &[(String, Ipv6Addr)], node: impl Fn(Ipv6Addr) -> Option<IpAddr>) -> String {
+/// The input of `ip6tables-restore`.
+fn rules(containers: &[(String, Ipv6Addr)], admits_node: bool) -> String {
     let mut rules = FIXED.to_owned();
     for (name, address) in containers {
         let outgoing = format!("-A FORWARD -i {name} -s {address} -o uplink -j ACCEPT\n");
-        let incoming = node(*address)
-            .map(|node| format!("-A FORWARD -i uplink -s {node} -o {name} -j ACCEPT\n"));
+        let incoming =
+            format!("-A FORWARD -i uplink -o {name} -m mac --mac-source {NODE_MAC} -j ACCEPT\n");
         rules.push_str(&outgoing);
-        rules.extend(incoming);
+        rules.extend(admits_node.then_some(incoming));
     }
     rules + "COMMIT\n"
-}
-
-/// The source address that the node's kernel chooses, which need not be the bridge's gateway. It sends nothing.
-fn node_address_towards(container: Ipv6Addr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((container, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 #[cfg(test)]
@@ -119,11 +113,9 @@ mod tests {
     fn only_the_node_connects_from_dockers_bridge() {
         let containers = [("c1".to_owned(), "fd00::2".parse().unwrap())];
         let outgoing = "-A FORWARD -i c1 -s fd00::2 -o uplink -j ACCEPT\n";
-        let incoming = "-A FORWARD -i uplink -s fd00::1 -o c1 -j ACCEPT\n";
-        assert_eq!(
-            rules(&containers, |_| "fd00::1".parse().ok()),
-            format!("{FIXED}{outgoing}{incoming}COMMIT\n")
-        );
-        assert_eq!(rules(&containers, |_| None), format!("{FIXED}{outgoing}COMMIT\n"));
+        let incoming =
+            "-A FORWARD -i uplink -o c1 -m mac --mac-source 02:00:00:00:00:00 -j ACCEPT\n";
+        assert_eq!(rules(&containers, true), format!("{FIXED}{outgoing}{incoming}COMMIT\n"));
+        assert_eq!(rules(&containers, false), format!("{FIXED}{outgoing}COMMIT\n"));
     }
 }
