@@ -4,6 +4,7 @@
 use std::io::Write;
 
 use flocker_base::Private;
+use flocker_base::private::HIDDEN;
 
 /// The phrases that an error may repeat, the more general ones first.
 const CAUSES: &[&str] = &[
@@ -50,14 +51,21 @@ const CAUSES: &[&str] = &[
 /// Ends an error whose full text is in the service's log.
 const SEE_LOG: &str = "; see the service's log";
 
-/// How release 0.5 began each text that quotes a private value, and what is said in its place.
-const QUOTING_STEPS: &[(&str, &str)] = &[
-    ("Docker cannot create the container: ", "Docker cannot create the container"),
-    ("Docker cannot populate the new volume: ", "Docker cannot populate the new volume"),
-    ("Docker refuses volume ", "Docker refuses a volume"),
-    ("cannot start image '", "cannot start its image"),
-    ("the Docker setting '", "a Docker setting is invalid"),
-    ("': cannot run ", "': cannot run the program"),
+/// What may come before a value of a definition. The first is any quotation that no word introduces, such as a hook.
+const BEFORE_VALUES: &[&str] = &[": '", "': cannot run ", "volume's owner to ", "GET /"];
+
+/// What this release says in place of such a value.
+const HARMLESS_VALUES: &[&str] = &["the program: ", "the service's user: "];
+
+/// The steps whose next colon may be followed by a program's output.
+const STEPS_WITH_OUTPUT: &[&str] = &[
+    "Docker cannot create the container",
+    "Docker cannot populate the new volume",
+    "Docker refuses volume ",
+    "cannot start image '",
+    "the Docker setting '",
+    "its health check failed",
+    "did not save its data",
 ];
 
 /// The known phrases in a text, if it has any.
@@ -79,26 +87,28 @@ pub(crate) fn log_to_stderr(step: &str, text: String) -> String {
     format!("{}{SEE_LOG}", log(step, &Private::new(text), &mut std::io::stderr()))
 }
 
-/// A stored failure without the command or the output that release 0.5 may have put into it.
+/// A stored failure up to the first place where release 0.5 may have quoted something. All that follows is private,
+/// except for the known phrases. The end of a quotation is never looked for, because it may have been truncated.
 #[must_use]
 pub fn stored_failure(text: &str) -> String {
-    let steps = QUOTING_STEPS.iter().filter_map(|(start, step)| Some((text.find(start)?, *step)));
-    let steps = steps.filter(|_| !text.contains(SEE_LOG));
-    let hook = text.find("' failed (").map(|end| {
-        let start = if text.starts_with('\'') { None } else { text.find(": '") };
-        (start.map_or(0, |at| at + 2).min(end), "the command failed")
+    let is_private = |at: &usize| !HARMLESS_VALUES.iter().any(|it| text[*at..].starts_with(it));
+    let values = BEFORE_VALUES
+        .iter()
+        .filter_map(|mark| Some(text.find(mark)? + mark.trim_end_matches(['\'', '/']).len()))
+        .chain(text.starts_with('\'').then_some(0))
+        .filter(is_private)
+        .map(|at| (at, HIDDEN));
+    let outputs = STEPS_WITH_OUTPUT.iter().filter(|_| !text.contains(SEE_LOG)).filter_map(|step| {
+        let start = text.find(step)?;
+        Some((start + text[start..].find(": ")?, ""))
     });
-    let check = text.find("its health check failed (").and_then(|start| {
-        let length = text.get(start..)?.find("): ")?;
-        Some((start + length + 1, ""))
-    });
-    let is_probe =
-        |at: &usize| text.get(*at..).and_then(|rest| rest.split(' ').nth(2)) == Some("on");
-    let probe = text.find("GET /").filter(is_probe).map(|at| (at, "its health path failed"));
-    let first = steps.chain(hook).chain(check).chain(probe).min();
-    let Some((at, step)) = first else { return text.to_owned() };
-    let (before, quoting) = text.split_at_checked(at).unwrap_or_default();
-    log(&format!("{before}{step}"), &Private::new(quoting.to_owned()), &mut std::io::sink())
+    let Some((at, placeholder)) = values.chain(outputs).min() else { return text.to_owned() };
+    let (harmless, private) = text.split_at(at);
+    log(
+        &format!("{harmless}{placeholder}"),
+        &Private::new(private.to_owned()),
+        &mut std::io::sink(),
+    )
 }
 
 #[cfg(test)]
@@ -110,28 +120,43 @@ mod tests {
         for (stored, expected) in [
             (
                 "skipped a snapshot of db: 'sh -c echo: 'hunter2'' failed (exit code 1): see /a",
-                "skipped a snapshot of db: the command failed",
+                "skipped a snapshot of db: (hidden)",
             ),
-            ("'hunter2' failed (exit code 1): see /a", "the command failed"),
+            ("'hunter2' failed (exit code 1): see /a", "(hidden)"),
+            ("volume db: before-snapshot: 'psql -p hunt", "volume db: before-snapshot: (hidden)"),
+            ("on a: GET /?key=hunt", "on a: GET (hidden)"),
+            (
+                "cannot change the new volume's owner to hunter2: Operation not permitted",
+                "cannot change the new volume's owner to (hidden): operation not permitted",
+            ),
+            (
+                "read replica a did not save its data: hunter2 (exit code 1)",
+                "read replica a did not save its data",
+            ),
             (
                 "service 'a': Docker cannot start image 'b': hunter2: executable file not found",
-                "service 'a': Docker cannot start its image: executable file not found",
+                "service 'a': Docker cannot start image 'b': executable file not found",
             ),
             (
                 "service 'a': cannot run /hunter2: Permission denied",
-                "service 'a': cannot run the program: permission denied",
+                "service 'a': cannot run (hidden): permission denied",
             ),
             (
                 "its health check failed (exit code 1): hunter2: connection refused",
                 "its health check failed (exit code 1): connection refused",
             ),
-            ("on a: GET /?key=hunter2 on 10.0.0.1:80", "on a: its health path failed"),
+            ("on a: GET /?key=hunter2 on 10.0.0.1:80", "on a: GET (hidden)"),
         ] {
             assert_eq!(stored_failure(stored), expected);
             assert_eq!(stored_failure(expected), expected);
         }
-        let present = "Docker cannot start image 'b': error mounting; see the service's log";
-        assert_eq!(stored_failure(present), present);
+        for present in [
+            "Docker cannot start image 'b': error mounting; see the service's log",
+            "cannot start service 'a': cannot run the program: no such file or directory",
+            "before-snapshot: the command failed (exit code 1): see /a",
+        ] {
+            assert_eq!(stored_failure(present), present);
+        }
     }
 
     #[test]
