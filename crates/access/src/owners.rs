@@ -33,7 +33,9 @@ fn unique<K: Ord>(claims: impl IntoIterator<Item = (K, Name)>) -> BTreeMap<K, Na
 
 impl Owners {
     pub fn of(view: &MapView) -> Self {
-        let (mut services, mut volumes, mut secrets) = (Vec::new(), Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        let mut volumes = Vec::new();
+        let mut secrets = Vec::new();
         for record in view.projects().map(|listed| &listed.spec) {
             let project = || record.name.clone();
             services.extend(record.services.values().map(|name| (name.clone(), project())));

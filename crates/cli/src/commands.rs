@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use flocker_api::client::Client;
 use flocker_api::{
-    ApiError, Destination, ErrorCode, MoveEvent, MoveRequest, Progress, PromoteRequest, Schema,
-    ServiceList, TrashList, Version,
+    ApiError, ErrorCode, Progress, PromoteRequest, Schema, ServiceList, TrashList, Version,
 };
 use flocker_base::Name;
 use flocker_base::sync::locked;
@@ -34,6 +33,7 @@ mod isolation;
 mod join;
 pub(crate) mod maintenance;
 pub(crate) mod manuals;
+pub(crate) mod moves;
 pub(crate) mod network;
 mod node_add;
 pub(crate) mod nodes;
@@ -70,11 +70,7 @@ use scope::Use;
 pub(crate) const READING: Duration = Duration::from_secs(10);
 /// Time for commands that change something.
 pub(crate) const CHANGING: Duration = Duration::from_secs(60);
-/// Time to find out what a move would take.
-const FORECASTING: Duration = Duration::from_secs(15);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// Time for a move.
-const MOVING: Duration = Duration::from_secs(600);
 
 /// What the global options say, made ready for the commands.
 pub(crate) struct Context {
@@ -430,63 +426,6 @@ async fn promote(context: &Context, args: &args::VolumePromote) -> Result<(), En
         Ok(())
     } else {
         output::result(&crate::render::promoted(&promoted))
-    }
-}
-
-pub(crate) async fn relocate(context: &Context, args: args::Move) -> Result<(), Ended> {
-    let to = match (args.to, args.region) {
-        (Some(node), _) => Destination::Node(node),
-        (None, Some(region)) => Destination::Region(region),
-        (None, None) => {
-            let error = ApiError::new(ErrorCode::Usage, "no destination specified");
-            return Err(error.hint("specify --to NODE or --region REGION").into());
-        }
-    };
-    let usage = if args.dry_run { Use::Read } else { Use::Change };
-    let request = MoveRequest { service: context.name_of(&args.service, usage).await?, to };
-    if args.dry_run {
-        let client = context.client(FORECASTING);
-        let found = unless_interrupted(client.preview_move(&request), NOTHING_CHANGED).await?;
-        return if context.json() {
-            output::document(found)
-        } else {
-            output::result(&crate::render::move_preview(&found))
-        };
-    }
-    let client = context.client(MOVING);
-    let mut reader = Ok(());
-    let (show, outcome) = (context.steps(), &mut reader);
-    let on_step = move |step: &Progress| {
-        if context.json() && outcome.is_ok() {
-            *outcome = output::document(MoveEvent::Step(step.clone()));
-        }
-        show(step);
-    };
-    let moving = async {
-        if args.force {
-            client.force_move(&request, on_step).await
-        } else {
-            client.move_service(&request, on_step).await
-        }
-    };
-    let moved =
-        unless_interrupted(moving, "the move continues: follow it with 'flocker status'").await;
-    if context.json()
-        && let Err(error) = &moved
-    {
-        output::document(MoveEvent::Failed(error.clone()))?;
-    }
-    let report = moved?;
-    reader?;
-    if report.ended > 0 && !context.json() {
-        output::note("warning: the move closed connections, and may have interrupted work on them");
-    }
-    if context.json() {
-        output::document(MoveEvent::Done(report))
-    } else if context.quiet() {
-        Ok(())
-    } else {
-        output::result(&crate::render::moved(&report))
     }
 }
 

@@ -200,7 +200,7 @@ async fn ask(context: &Context, command: Command) -> Result<(), Ended> {
         Command::Snapshot(command) => snapshots::snapshot(context, command).await,
         Command::Backup(command) => commands::backups::run(context, command).await,
         Command::Events(args) => events::events(context, &args).await,
-        Command::Move(args) => commands::relocate(context, args).await,
+        Command::Move(args) => commands::moves::relocate(context, args).await,
         Command::Rebalance(args) => commands::placement::rebalance(context, &args).await,
         Command::Recover(args) => commands::recover::run(context, &args).await,
         Command::Route(command) => routes::route(context, command).await,

@@ -20,7 +20,8 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::http_headers::Origin;
-use crate::context::{LoginTable, Shared};
+use crate::context::Shared;
+use crate::context::logins::LoginTable;
 use crate::http::error_response::ErrorResponse;
 use crate::http::side_channel::SideChannelDialer;
 use crate::service::{Service, TunnelSlot};

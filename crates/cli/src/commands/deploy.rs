@@ -11,32 +11,30 @@ pub(crate) mod run;
 mod selection;
 mod takeover;
 mod upload;
+mod version1;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flocker_api::{
-    ApiError, DeployReply, ErrorCode, NodeStatus, PlanReply, ProjectOutcome, ProjectRequest,
-    ReleaseReply, ServiceReply, ServiceRequest, ServiceStatus,
+    ApiError, DeployReply, ErrorCode, PlanReply, ProjectOutcome, ProjectRequest, ReleaseReply,
+    ServiceReply, ServiceRequest,
 };
 use flocker_base::Name;
 use flocker_base::clock::millis;
 use flocker_manifest as manifest;
 use flocker_manifest::Deployment;
 use flocker_manifest::loader::{self, Build, Diagnostic, LoadError, Loaded, Options, Severity};
-use flocker_manifest::project::{Project, Storage};
+use flocker_manifest::project::Project;
 use flocker_model::{EngineKind, ImagePin};
 use flocker_protocol::messages::TakeoverOptions;
 
 use super::services::show_changed;
-use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, relocate, unless_interrupted};
-use crate::args::Move;
+use super::{CHANGING, Context, MAY_GO_ON, NOTHING_CHANGED, READING, unless_interrupted};
 use crate::args::projects::Files;
 use crate::args::services::Deploy;
 use crate::error;
-use crate::names::Spelled;
 use crate::output::{self, Ended};
 use crate::render::values::clean;
 pub(super) use local_images::local_docker_socket;
@@ -51,7 +49,7 @@ pub(crate) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended
     if let [file, places] = &files[..] {
         let loaded = manifest::load_placed(file, places);
         let (deployment, places) = loaded.map_err(|error| error::of_manifest(&error))?;
-        return deploy_version1(context, args, deployment, places).await;
+        return version1::deploy(context, args, deployment, places).await;
     }
     let options = Options {
         files: [files, args.files.clone()].concat(),
@@ -70,7 +68,7 @@ pub(crate) async fn deploy(context: &Context, args: &Deploy) -> Result<(), Ended
     match source? {
         Source::Project(prepared) => deploy_project(context, args, *prepared).await,
         Source::Version1(deployment) => {
-            deploy_version1(context, args, deployment, BTreeMap::new()).await
+            version1::deploy(context, args, deployment, BTreeMap::new()).await
         }
     }
 }
@@ -396,45 +394,6 @@ async fn request(
     })
 }
 
-async fn deploy_version1(
-    context: &Context,
-    args: &Deploy,
-    deployment: Deployment,
-    places: BTreeMap<Name, String>,
-) -> Result<(), Ended> {
-    let flags =
-        [args.remove_orphans, args.adopt, args.no_adopt, args.keep_login, args.takeover.take_over];
-    let has_source = args.clone_from.is_some() || args.takeover.take_over_from.is_some();
-    if args.project_name.is_some() || has_source || flags.contains(&true) {
-        let hint = "omit -p, --remove-orphans, --adopt, --no-adopt, --clone-from, --take-over and --keep-login";
-        return Err(no_project().hint(hint).into());
-    }
-    if args.check {
-        return check::show(
-            context,
-            None,
-            (deployment, Storage::default()),
-            BTreeMap::new(),
-            Vec::new(),
-        );
-    }
-    let places = nodes_of(context, &deployment, places).await?;
-    if args.plan {
-        let client = context.client(READING);
-        let plan = unless_interrupted(client.plan(deployment), NOTHING_CHANGED).await?;
-        return show_plan(context, plan);
-    }
-    let services: Vec<Name> = deployment.services.iter().map(|it| it.name.clone()).collect();
-    let client = context.client(CHANGING);
-    let reply = unless_interrupted(client.deploy(deployment), MAY_GO_ON).await?;
-    show_changes(context, reply)?;
-    if services.is_empty() || (!args.wait && places.is_empty()) {
-        return Ok(());
-    }
-    wait(context, services).await?;
-    bring(context, places).await
-}
-
 /// Only a terminal gets them, so the output of scripts stays as it is.
 async fn show_urls(context: &Context, services: &[Name]) -> Result<(), Ended> {
     if context.json() || context.quiet() || !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
@@ -447,10 +406,6 @@ async fn show_urls(context: &Context, services: &[Name]) -> Result<(), Ended> {
     output::result(&String::from_iter(
         urls.map(|(service, url)| format!("{service} is at {url}\n")),
     ))
-}
-
-async fn wait(context: &Context, services: Vec<Name>) -> Result<(), Ended> {
-    show_changed(context, until_ready(context, services).await?)
 }
 
 pub(crate) async fn until_ready(
@@ -474,61 +429,6 @@ pub(crate) async fn until_ready(
         }
     };
     unless_interrupted(Box::pin(waiting), MAY_GO_ON).await
-}
-
-/// The nodes on which services with volumes are to be, each given by its name or address.
-async fn nodes_of(
-    context: &Context,
-    deployment: &Deployment,
-    places: BTreeMap<Name, String>,
-) -> Result<Vec<(Name, Name)>, Ended> {
-    if places.is_empty() {
-        return Ok(Vec::new());
-    }
-    let status = unless_interrupted(context.client(READING).status(), NOTHING_CHANGED).await?;
-    let mut found = Vec::new();
-    for (service, at) in places {
-        let address = at.parse::<IpAddr>().ok();
-        let is_meant = |node: &&NodeStatus| {
-            let mut own = [node.control, node.data, node.http].into_iter().flatten();
-            node.name.as_str() == at || own.any(|own| Some(own.ip()) == address)
-        };
-        let Some(node) = status.nodes.iter().find(is_meant) else {
-            return Err(ApiError::not_found(format!("no node has the name or address {at}"))
-                .hint("see 'flocker node ls'")
-                .into());
-        };
-        // One without a volume runs anywhere.
-        if deployment.services.iter().any(|it| it.name == service && it.volume.is_some()) {
-            found.push((service, node.name.clone()));
-        }
-    }
-    Ok(found)
-}
-
-/// Moves services to where they are to be.
-async fn bring(context: &Context, places: Vec<(Name, Name)>) -> Result<(), Ended> {
-    if places.is_empty() {
-        return Ok(());
-    }
-    let status = unless_interrupted(context.client(READING).status(), MAY_GO_ON).await?;
-    for (service, node) in places {
-        let is_there = |it: &ServiceStatus| it.name == service && it.node.as_ref() == Some(&node);
-        if !status.services.iter().any(is_there) {
-            relocate(
-                context,
-                Move {
-                    service: Spelled::cluster_service(&service),
-                    to: Some(node),
-                    region: None,
-                    dry_run: false,
-                    force: false,
-                },
-            )
-            .await?;
-        }
-    }
-    Ok(())
 }
 
 fn warn(warnings: &[String]) {
