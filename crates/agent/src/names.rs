@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use flocker_base::private::HIDDEN;
 use flocker_base::{Name, ServiceId, StoreId, VolumeId};
 use flocker_gossip::map::{Map, MapView};
 use tokio::sync::watch;
@@ -36,15 +37,27 @@ impl Names {
     }
 }
 
+/// The text without the ids of the services that its reader may not see.
+pub fn hide_services(view: &MapView, text: &str, may_see: impl Fn(&Name) -> bool) -> String {
+    replace_ids(text, |id| {
+        let service = view.service(&ServiceId::from_bytes(bytes_of(id)?))?;
+        (!may_see(&service.spec.name)).then_some(HIDDEN)
+    })
+}
+
+fn bytes_of(id: &str) -> Option<[u8; 16]> {
+    u128::from_str_radix(id, 16).ok().map(u128::to_be_bytes)
+}
+
 fn name_in(view: &MapView, id: &str) -> Option<Name> {
-    let bytes = u128::from_str_radix(id, 16).ok()?.to_be_bytes();
+    let bytes = bytes_of(id)?;
     let node = view.node(&StoreId::from_bytes(bytes)).map(|it| &it.spec.name);
     node.or_else(|| view.volume(&VolumeId::from_bytes(bytes)).map(|it| &it.spec.name))
         .or_else(|| view.service(&ServiceId::from_bytes(bytes)).map(|it| &it.spec.name))
         .cloned()
 }
 
-fn replace_ids(text: &str, name_of: impl Fn(&str) -> Option<Name>) -> String {
+fn replace_ids<T: ToString>(text: &str, name_of: impl Fn(&str) -> Option<T>) -> String {
     let is_digit = |c: char| matches!(c, '0'..='9' | 'a'..='f');
     let mut resolved = String::with_capacity(text.len());
     let mut rest = text;
@@ -53,8 +66,8 @@ fn replace_ids(text: &str, name_of: impl Fn(&str) -> Option<Name>) -> String {
         let (digits, after) = from.split_at(from.find(|c| !is_digit(c)).unwrap_or(from.len()));
         resolved.push_str(before);
         let is_id = digits.len() == ID_DIGITS && !is_literal(&resolved, after);
-        let name = if is_id { name_of(digits) } else { None };
-        resolved.push_str(name.as_ref().map_or(digits, Name::as_str));
+        let name = if is_id { name_of(digits).as_ref().map(T::to_string) } else { None };
+        resolved.push_str(name.as_deref().unwrap_or(digits));
         rest = after;
     }
     resolved.push_str(rest);

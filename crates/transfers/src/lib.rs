@@ -129,7 +129,8 @@ pub trait Gate: Send {
     /// It may narrow the request.
     fn admit<'a>(&'a mut self, request: &'a mut Request) -> BoxFuture<'a, Result<(), ApiError>>;
 
-    fn end(&mut self, error: Option<&ApiError>);
+    /// It may hide what the caller may not see.
+    fn end(&mut self, error: Option<&mut ApiError>);
 }
 
 /// Serves one request of the command line.
@@ -153,7 +154,7 @@ pub async fn serve(
     });
     let links = vec![client];
     let mut coordinator = Coordinator { cx, links, tasks, user, interrupted, abandoned };
-    let outcome = match first {
+    let mut outcome = match first {
         Ok(Some(Signal::Request(mut request))) => match gate.admit(&mut request).await {
             Ok(()) => Box::pin(coordinator.run(*request)).await,
             Err(refusal) => Err(refusal),
@@ -166,7 +167,7 @@ pub async fn serve(
         Ok(_) => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
             .hint("the CLI and agent versions may differ: see 'flocker version'")),
     };
-    gate.end(outcome.as_ref().err());
+    gate.end(outcome.as_mut().err());
     let Coordinator { cx, links, tasks, user, .. } = coordinator;
     let closing = async move {
         user.signals

@@ -486,21 +486,31 @@ impl<'a> Resolver<'a> {
 /// Refuses to remove services that one of the `others` links to.
 ///
 /// # Errors
-/// `Busy`, naming both services.
+/// `Busy`, with the id of the linking service. It may be another project's, so the API names it for those who may see it.
 pub fn check_unlinked<'a>(
     removed: &[ServiceSpec],
     others: impl Iterator<Item = &'a ServiceSpec>,
 ) -> Result<(), ApiError> {
-    for user in others.filter(|user| removed.iter().all(|it| it.id != user.id)) {
-        let mut links = user.engine.container().into_iter().flat_map(|it| it.links.values());
-        if let Some(target) = links.find_map(|link| removed.iter().find(|it| it.id == link.service))
-        {
-            let text = format!("{} links to {}", user.name, target.name);
-            return Err(ApiError::new(ErrorCode::Busy, text)
-                .hint(format!("remove {0} first, or deploy {0} without the link", user.name)));
-        }
-    }
-    Ok(())
+    find_link(removed, others).map_or(Ok(()), |(user, target)| Err(link_error(user.id, target)))
+}
+
+/// One of the `others` that links to a removed service, and that service's name.
+pub fn find_link<'a, 'b>(
+    removed: &'b [ServiceSpec],
+    others: impl Iterator<Item = &'a ServiceSpec>,
+) -> Option<(&'a ServiceSpec, &'b Name)> {
+    others.filter(|user| removed.iter().all(|it| it.id != user.id)).find_map(|user| {
+        let mut links = user.engine.container()?.links.values();
+        let target = links.find_map(|link| removed.iter().find(|it| it.id == link.service))?;
+        Some((user, &target.name))
+    })
+}
+
+/// The refusal to remove a service that `user` links to.
+#[must_use]
+pub fn link_error(user: impl std::fmt::Display, target: &Name) -> ApiError {
+    ApiError::new(ErrorCode::Busy, format!("{user} links to {target}"))
+        .hint("remove the linking service first, or deploy it without the link")
 }
 
 /// A name, then the names of that many members.

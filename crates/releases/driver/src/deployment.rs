@@ -107,11 +107,9 @@ async fn apply(
 
 /// Removes a service that no other links to.
 pub async fn remove(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiError> {
-    let (view, service) = (cx.map_view(), spec.name.clone());
+    let view = cx.map_view();
     if let Some(user) = view.services().map(|s| &s.spec).find(|user| links_to(user, spec)) {
-        let text = format!("{} links to {service}", user.name);
-        return Err(ApiError::new(ErrorCode::Busy, text)
-            .hint(format!("remove {0} first, or deploy {0} without the link", user.name)));
+        return Err(deploy::project::link_error(user.id, &spec.name));
     }
     forget(cx, spec).await
 }

@@ -9,6 +9,7 @@ use flocker_access::annotations::API_PORT;
 use flocker_access::rights::{Admission, AgentPorts, Rights};
 use flocker_access::visible::Visible;
 use flocker_agent::context::barrier;
+use flocker_agent::names::hide_services;
 use flocker_api::access::DEFAULT_PORT;
 use flocker_api::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use flocker_api::private::Hide as _;
@@ -50,6 +51,13 @@ impl Scoped {
 
     pub(super) fn visible(&self) -> Visible<'_> {
         Visible::new(&self.rights, &self.cx.map_view())
+    }
+
+    /// Must run before the error's ids are replaced with names.
+    pub(super) fn hide_other_services(&self, error: &mut ApiError) {
+        let view = self.cx.map_view();
+        let visible = Visible::new(&self.rights, &view);
+        error.message = hide_services(&view, &error.message, |name| visible.has_service(name));
     }
 
     pub(super) fn ports(&self) -> AgentPorts {
@@ -99,7 +107,8 @@ impl Scoped {
 
 #[async_trait]
 impl Operations for Scoped {
-    fn describe(&self, error: ApiError) -> ApiError {
+    fn describe(&self, mut error: ApiError) -> ApiError {
+        self.hide_other_services(&mut error);
         self.inner.describe(error)
     }
 

@@ -78,8 +78,11 @@ pub(crate) async fn session(cx: &Arc<Features>, scope: Option<&Scoped>, mut stre
             None => Box::pin(session::handle(cx, request, &mut stream)).await,
         }
     };
-    let result = serving.await;
+    let mut result = serving.await;
     record.iter_mut().for_each(|record| record.finish(result.as_ref().err()));
+    if let Some((scope, error)) = scope.zip(result.as_mut().err()) {
+        scope.hide_other_services(error);
+    }
     session::close(cx, stream, result).await;
 }
 
@@ -116,8 +119,11 @@ impl Gate for TransferGate<'_> {
         })
     }
 
-    fn end(&mut self, error: Option<&ApiError>) {
-        self.record.iter_mut().for_each(|record| record.finish(error));
+    fn end(&mut self, error: Option<&mut ApiError>) {
+        self.record.iter_mut().for_each(|record| record.finish(error.as_deref()));
+        if let Some((scope, error)) = self.scope.zip(error) {
+            scope.hide_other_services(error);
+        }
     }
 }
 

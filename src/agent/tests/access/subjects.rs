@@ -126,3 +126,28 @@ async fn a_volume_in_the_trash_is_not_of_the_project_that_takes_its_name() {
     let reply = world.undelete("shop-pr-1-data", None).await;
     assert!(reply.contains("not-found"), "{reply}");
 }
+
+#[tokio::test]
+async fn a_refusal_names_a_linking_service_only_to_those_who_may_see_it() {
+    let world = World::start(1).await;
+    let target = "services: {db: {image: app, expose: [80]}}";
+    world.deploy(&TestCluster::load("shop-pr-1", target)).await.unwrap();
+    let db = world.node().cx.map_view().project(&name("shop-pr-1")).unwrap().spec.services
+        [&name("db")]
+        .clone();
+    let user = "services: {other-web: {image: app}}";
+    let deployed = world.cluster.try_up_as("other-site", user, |request| {
+        request.project.deployment.services[0].links.insert("db".to_owned(), db.clone());
+    });
+    deployed.await.unwrap();
+    world.cluster.settle().await;
+    let down = serde_json::from_value(json!({"project": "shop-pr-1"})).unwrap();
+    for (client, user) in [(world.client(), "(hidden)"), (world.node().client(), "other-web")] {
+        for error in
+            [client.down(&down).await.unwrap_err(), client.remove_service(&db).await.unwrap_err()]
+        {
+            assert!(error.message.ends_with(&format!("{user} links to {db}")), "{error:?}");
+            assert!(!error.hint.contains("other"), "{error:?}");
+        }
+    }
+}

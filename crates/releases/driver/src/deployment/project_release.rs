@@ -12,7 +12,7 @@ use flocker_gossip::model::{ProjectSpec, RouteKey, ServiceSpec, UpdatePolicy};
 use flocker_manifest::Deployment;
 use flocker_manifest::route::rules::inherits;
 use flocker_plan::deploy::project::history::History;
-use flocker_plan::deploy::project::{check_unlinked, unit};
+use flocker_plan::deploy::project::{check_unlinked, find_link, link_error, unit};
 use flocker_plan::deploy::{Existing, Plan};
 use flocker_plan::model::Decode as _;
 use flocker_records::view::is_from_file;
@@ -54,7 +54,11 @@ impl Deployed {
         let mut draft = self.draft(&view, &plan, &existing);
         let others = existing.services.values().filter(|other| !draft.wanted.has(other.id));
         let others = others.filter(|other| !self.orphans.contains(other));
-        check_unlinked(&plan.surplus, others.chain(draft.wanted.specs()))?;
+        check_unlinked(&plan.surplus, others)?;
+        // The map has no name for a new service's id.
+        if let Some((user, target)) = find_link(&plan.surplus, draft.wanted.specs()) {
+            return Err(link_error(&user.name, target));
+        }
         for secret in &secrets {
             draft.wanted.secrets.insert(secret.name.clone(), Secret::of(&view, secret));
         }
