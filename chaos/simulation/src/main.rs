@@ -18,6 +18,7 @@ mod checks;
 mod cluster;
 mod effects;
 mod faults;
+mod files;
 mod history;
 mod known;
 mod life;

@@ -21,7 +21,7 @@ use crate::operations::{self, Command};
 use crate::operator::{self, Operator};
 use crate::projects::{Release, SHOP, VARIANT};
 use crate::random::{chance, pick};
-use crate::{Arguments, life};
+use crate::{Arguments, files, life};
 use plan::{Ending, Plan};
 
 pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
@@ -117,7 +117,7 @@ async fn add_node() -> Result<(), String> {
 
 async fn set_up(plan: &Plan) -> Result<(), String> {
     std::fs::create_dir("files")
-        .and_then(|()| std::fs::write("files/imported", "1"))
+        .and_then(|()| files::write("files/imported".as_ref(), "1"))
         .expect("it is written");
     create_cluster(plan.nodes).await?;
     let first = cluster::first();

@@ -14,6 +14,7 @@ use flocker_simulator::now;
 
 use super::{Check, STOPPING};
 use crate::effects::Effect;
+use crate::files;
 use crate::history::history;
 use crate::machine::containers::Container;
 use crate::projects::Service;
@@ -96,7 +97,7 @@ pub(crate) fn write(container: &Container, is_forced: bool) {
     if is_due || is_forced {
         state.last.insert(identity, write);
         drop(state);
-        if let Err(error) = fs::write(file(container), write.content()) {
+        if let Err(error) = files::write(&file(container), &write.content()) {
             let text =
                 format!("the own files of {} vanished while it ran: {error}", container.service);
             history().violate(Check::OwnFilesKept, container.service.project, text);
