@@ -55,13 +55,14 @@ pings() {
 for pair in "$node $(field payroll-web-1 IPAddress)" "$(field payroll-web-1 IPv6Gateway) $ipv6"; do
   read -r source target <<<"$pair"
   before=$(pings)
-  setup from host ping -qc1 "$target"
-  equal "the node's ping of $target counts" $((before + 1)) "$(pings)"
   sent=$(docker run --rm --cap-add NET_ADMIN --sysctl net.ipv6.conf.eth0.accept_dad=0 busybox:debian sh -c "
-      busybox ip link set eth0 address 02:00:00:00:00:00 && busybox ip address add $source dev eth0 &&
+      busybox ip link set eth0 address 02:00:00:00:00:00 && busybox ip address add $source dev eth0 && sleep 1 &&
       for size in 56 3000; do busybox ping -qc1 -W1 -s \$size -I $source $target; done" | grep -c '^1 packets transmitted')
   equal "a neighbour sends from $source" 2 "$sent"
-  equal "it does not reach $target" $((before + 1)) "$(pings)"
+  equal "it does not reach $target" "$before" "$(pings)"
+  # This comes last, because the neighbour's ping can have the same id, and would then belong to the node's flow.
+  from host ping -qc1 -W1 "$target"
+  equal "the node's ping of $target counts" $((before + 1)) "$(pings)"
 done
 
 secret() { flocker service exec db -- busybox stat -Lc '%u:%g %a' /run/secrets/key; }
