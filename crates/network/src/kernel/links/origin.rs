@@ -104,3 +104,17 @@ impl Links {
         self.change("add a traffic filter", RTM_NEWTFILTER, CREATE_OR_REPLACE, &filter)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::LOOPBACK;
+    use super::*;
+    use crate::kernel::Namespace;
+
+    #[test]
+    fn the_kernel_accepts_the_filter_and_its_replacement_as_root() {
+        let mut links = Links::of(&Namespace::create().unwrap()).unwrap();
+        links.label_origins(LOOPBACK).unwrap();
+        links.label_origins(LOOPBACK).unwrap();
+    }
+}
