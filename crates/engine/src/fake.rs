@@ -18,8 +18,8 @@ use super::layer::Layers;
 use super::layer::fake::FakeLayers;
 use super::server::Server;
 use super::{
-    Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LogQuery,
-    Order, Stats, Stop,
+    Activity, Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch,
+    LogQuery, Order, Stats, Stop,
 };
 
 pub mod redis;
@@ -77,6 +77,7 @@ struct Faked {
     instance: Instance,
     holds: Holds,
     has_been_ready: bool,
+    is_writing: bool,
     server: Option<Arc<redis::FakeRedis>>,
 }
 
@@ -122,6 +123,13 @@ impl FakeEngine {
             faked.instance.unhealthy = is_unhealthy;
         }
         self.changed.send_replace(());
+    }
+
+    /// From now on the running instance changes its volume all the time.
+    pub fn keep_writing(&self, service: ServiceId) {
+        if let Some(faked) = self.state().services.get_mut(&service) {
+            faked.is_writing = true;
+        }
     }
 
     /// Adds to the service's log, which outlasts the service.
@@ -259,6 +267,7 @@ impl Engine for FakeEngine {
             instance: instance.clone(),
             holds: Holds::default(),
             has_been_ready: false,
+            is_writing: false,
             server: None,
         };
         self.docker_stops.send_if_modified(|stops| stops.remove(&service));
@@ -448,6 +457,13 @@ impl Engine for FakeEngine {
         let faked = state.services.get(&service).ok_or(EngineError::NotHere { service })?;
         let cpu = self.clock.boot().saturating_since(faked.instance.started);
         Ok(Stats { cpu, memory: 1, network: None })
+    }
+
+    async fn activity(&self, service: ServiceId) -> Result<Activity, EngineError> {
+        let activity = Activity::from(self.stats(service).await?);
+        let is_writing = self.state().services.get(&service).is_some_and(|faked| faked.is_writing);
+        let files = if is_writing { flocker_base::clock::millis(activity.cpu) } else { 0 };
+        Ok(Activity { files, ..activity })
     }
 
     fn docker_stops(&self) -> watch::Receiver<BTreeSet<ServiceId>> {

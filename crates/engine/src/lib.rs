@@ -24,7 +24,7 @@ use bytes::Bytes;
 use flocker_base::{BootTime, Epoch, Name, ServiceId, VolumeId, WallTime};
 use flocker_model::ContainerSpec;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::{OwnedMutexGuard, broadcast, mpsc};
 
 pub mod archive;
 pub mod bundle;
@@ -232,6 +232,32 @@ pub struct Stats {
     pub memory: u64,
     /// Bytes that came and went by its own network, if it has one.
     pub network: Option<(u64, u64)>,
+}
+
+/// Counters of what a service does. Only their changes have a meaning, and they fall when a process is gone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// Processor time, of all cores together.
+    pub cpu: Duration,
+    /// Bytes read from disks, the page cache, pipes and sockets.
+    pub read: u64,
+    /// Bytes written to files, pipes and sockets.
+    pub written: u64,
+    /// Bytes that are bound for a disk, even if they are still in the page cache.
+    pub stored: u64,
+    /// Changes with the files of its volume, unless it shares them with another instance.
+    pub files: u64,
+    /// Bytes received and sent on its own network, if it has one.
+    pub network: u64,
+    /// Bytes in its log.
+    pub log: u64,
+}
+
+impl From<Stats> for Activity {
+    fn from(stats: Stats) -> Self {
+        let (received, sent) = stats.network.unwrap_or_default();
+        Self { cpu: stats.cpu, network: received.saturating_add(sent), ..Self::default() }
+    }
 }
 
 /// The state of a container's health check.
@@ -455,6 +481,19 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// [`EngineError::NotHere`] or [`EngineError::System`].
     async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError>;
+
+    /// What the service has done so far, together with its health check.
+    ///
+    /// # Errors
+    /// [`EngineError::NotHere`] or [`EngineError::System`].
+    async fn activity(&self, service: ServiceId) -> Result<Activity, EngineError> {
+        self.stats(service).await.map(Activity::from)
+    }
+
+    /// Waits for a health check that is running or due, and runs no other until the result is dropped. Cancel safe.
+    async fn pause_checks(&self, _service: ServiceId) -> Option<OwnedMutexGuard<()>> {
+        None
+    }
 
     /// The bytes that the service's processes have read from disks and written to them; 0 if that is unknown.
     async fn disk_bytes(&self, _service: ServiceId) -> u64 {

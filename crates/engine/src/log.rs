@@ -79,6 +79,12 @@ impl Journal {
         journal
     }
 
+    /// The place where the log ends now.
+    pub(super) fn end(&self) -> io::Result<u64> {
+        let state = self.state();
+        Ok(state.begins + length(&self.path)?)
+    }
+
     /// Notes when the log reached its end, and returns that place.
     fn note(&self, state: &mut State, now: WallTime) -> io::Result<u64> {
         let end = state.begins + length(&self.path)?;

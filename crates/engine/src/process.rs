@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flocker_base::sync::locked as lock;
 use flocker_base::{Clock, Private, ServiceId, WallTime};
-use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::cgroup::{self, Cgroup, Cgroups};
@@ -31,10 +31,11 @@ use super::secrets::Secrets;
 use super::server::Server;
 use super::watch::Running;
 use super::{
-    Attached, CheckState, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate, LogQuery,
-    Order, Stats, Stop, withheld,
+    Activity, Attached, CheckState, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate,
+    LogQuery, Order, Stats, Stop, withheld,
 };
 
+mod activity;
 mod adopt;
 mod attach;
 mod config;
@@ -450,6 +451,17 @@ impl Engine for ProcessEngine {
 
     async fn erase(&self) -> Result<(), String> {
         Box::pin(erasure::erase(&self.inner)).await
+    }
+
+    async fn activity(&self, service: ServiceId) -> Result<Activity, EngineError> {
+        let running = self.inner.running(service)?;
+        let activity = activity::of(&self.inner, &running).await;
+        activity.map_err(|source| EngineError::System { action: "measure", service, source })
+    }
+
+    async fn pause_checks(&self, service: ServiceId) -> Option<OwnedMutexGuard<()>> {
+        let checking = Arc::clone(&self.inner.running(service).ok()?.checking);
+        Some(checking.lock_owned().await)
     }
 
     async fn disk_bytes(&self, service: ServiceId) -> u64 {

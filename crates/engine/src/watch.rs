@@ -49,6 +49,8 @@ pub(super) struct Running {
     pub(super) asked: AtomicBool,
     pub(super) has_been_ready: AtomicBool,
     pub(super) health: watch::Sender<Health>,
+    /// Held while its health check runs, and to keep that from running.
+    pub(super) checking: Arc<tokio::sync::Mutex<()>>,
     pub(super) exit: watch::Sender<Option<Exit>>,
 }
 
@@ -68,6 +70,7 @@ impl Running {
             asked: AtomicBool::new(false),
             has_been_ready: AtomicBool::new(false),
             health: watch::Sender::new(health),
+            checking: Arc::default(),
             exit: watch::Sender::new(None),
         }
     }

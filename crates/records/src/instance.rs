@@ -2,7 +2,7 @@
 //! exited for good. Pure. The controllers decide only where instances run, and how many.
 //!
 //! An instance that has never been healthy may be initializing or migrating a database, and is never
-//! restarted. It fails an update only when it is also idle.
+//! restarted. It fails an update only when it also shows no sign of [`work`].
 
 use std::time::Duration;
 
@@ -13,8 +13,10 @@ use flocker_model::{FailureAction, RestartPolicy};
 pub mod limits;
 #[cfg(test)]
 mod tests;
+pub mod work;
 
 use limits::Limits;
+use work::{Observation, Progress};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
@@ -76,7 +78,7 @@ pub struct Unready {
     pub check: CheckState,
     /// Also true of an instance without a port.
     pub listens: bool,
-    /// The processor time that it has used in all, if that is known.
+    /// The processor time that it has used in all, while an optional port is awaited.
     pub cpu: Option<Duration>,
 }
 
@@ -111,6 +113,7 @@ pub struct Life {
     /// Since when it has been idle, and its processor time until then.
     idle: Option<(BootTime, Duration)>,
     is_reported_slow: bool,
+    progress: Progress,
 }
 
 impl Life {
@@ -125,11 +128,13 @@ impl Life {
             last_probe: began,
             idle: None,
             is_reported_slow: false,
+            progress: Progress::default(),
         }
     }
 
     pub fn step(&mut self, now: BootTime, terms: &Terms, event: Event) -> Vec<Command> {
         let before = self.condition;
+        self.progress.probed(matches!(event, Event::Unready(Unready { listens: true, .. })));
         let mut commands = match event {
             Event::Ready => self.passed(now, terms),
             Event::Unready(probe)
@@ -147,6 +152,7 @@ impl Life {
             Event::Unready(probe) => self.still_starting(now, terms, &probe),
             Event::Suspended => {
                 (self.streak, self.idle) = (None, None);
+                self.progress.interrupt();
                 Vec::new()
             }
         };
@@ -154,8 +160,31 @@ impl Life {
         commands
     }
 
+    /// The observation that is to precede the next probe, if any.
+    pub const fn observation(&self) -> Option<Observation> {
+        self.progress.due
+    }
+
+    /// Takes in the outcome of that observation.
+    pub fn observed(&mut self, now: BootTime, is_working: bool) -> Option<Command> {
+        let is_news = is_working && self.has_been_healthy && self.progress.is_working.is_none();
+        self.last_probe = now;
+        self.progress.observed(now, is_working);
+        let text = "it is unhealthy, and is left running while it writes to its volume";
+        is_news.then(|| Command::Report(text.to_owned()))
+    }
+
+    /// Whether it is unready and has just been seen working, or starts an update and has not been observed yet.
+    pub fn may_be_working(&self, now: BootTime, terms: &Terms) -> bool {
+        match self.progress.is_working {
+            Some(is_working) => is_working && self.progress.silence(now) < limits::UPDATE_READY,
+            None => terms.monitor.is_some() && !self.has_been_healthy,
+        }
+    }
+
     fn passed(&mut self, now: BootTime, terms: &Terms) -> Vec<Command> {
         self.has_been_healthy = true;
+        self.progress = Progress::default();
         self.condition = Condition { health: Health::Healthy, is_routable: true };
         let lasted = self.extend_streak(now, true);
         Vec::from_iter(
@@ -171,7 +200,16 @@ impl Life {
             _ => (tolerance, format!("it stopped responding: {}", probe.why)),
         };
         let lasted = self.extend_streak(now, false);
-        let report = if terms.may_restart && lasted >= tolerance + restart_after {
+        let is_due = |after: Duration| {
+            let restarts = terms.may_restart && after >= tolerance + restart_after;
+            (restarts, terms.monitor.is_some() && after >= limits::UPDATE_UNREADY)
+        };
+        let (restarts, fails) = is_due(lasted);
+        let is_near = is_due(lasted + limits::SHORT_OBSERVATION) != (false, false);
+        let may_stop = !terms.limits.spares_writers
+            || self.condition.health == Health::Expired
+            || (is_near && self.progress.has_stopped_writing(now));
+        let report = if restarts && may_stop {
             let text =
                 format!("it has been unhealthy for {restart_after:?} and is being restarted");
             self.enter(Health::Expired, text)
@@ -181,9 +219,8 @@ impl Life {
             None
         };
         self.condition.is_routable |= probe.listens && self.condition.is_unhealthy();
-        let fails = terms.monitor.is_some() && lasted >= limits::UPDATE_UNREADY;
-        let verdict =
-            fails.then(|| Command::FailUpdate(format!("it became unhealthy: {}", probe.why)));
+        let verdict = (fails && may_stop)
+            .then(|| Command::FailUpdate(format!("it became unhealthy: {}", probe.why)));
         report.into_iter().chain(verdict).collect()
     }
 
@@ -203,10 +240,11 @@ impl Life {
                 Hold::Path => false,
             };
         let is_up = probe.listens || terms.port_is_optional;
-        let limit =
-            terms.may_take.max(if is_up { limits::UPDATE_READY } else { limits::UPDATE_LISTEN });
+        let patience = if is_up { limits::UPDATE_READY } else { limits::UPDATE_LISTEN };
+        let limit = terms.may_take.max(patience);
         if terms.monitor.is_some()
-            && self.was_idle(now, probe.cpu, limits::UPDATE_IDLE)
+            && age >= limits::OBSERVATION
+            && self.progress.has_stalled(now, patience)
             && age >= limit
         {
             let why = format!("it was not ready after {}s: {}", limit.as_secs(), probe.why);

@@ -127,6 +127,7 @@ pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: Health
     let testing = async {
         let has_passed = running.has_been_ready.load(Ordering::Relaxed);
         let mut course = Course::new(check.clone(), started, has_passed);
+        let mut checking = running.checking.lock().await;
         // Probing the port costs far less than a command, but must not delay Docker's first test.
         let say = |why| drop(running.health.send_replace(Health::Starting(why)));
         let _is_open = tokio::time::timeout(check.interval, answers(&inner, &running, say)).await;
@@ -151,7 +152,9 @@ pub(super) async fn test(inner: Arc<Inner>, running: Arc<Running>, check: Health
                 is_logged = is_notable;
                 running.health.send_if_modified(|known| tell(&running, known, health));
             }
+            drop(checking);
             tokio::time::sleep(course.pause(inner.clock.boot(), was_run)).await;
+            checking = running.checking.lock().await;
         }
     };
     tokio::select! {

@@ -34,7 +34,7 @@ pub(super) async fn of(inner: &Inner, running: &Running) -> io::Result<Stats> {
 
 /// A process's count includes the children that it has waited for.
 pub(super) async fn disk_bytes(inner: &Inner, running: &Running) -> io::Result<u64> {
-    let read = |pid| Some(transferred(&fs::read_to_string(format!("/proc/{pid}/io")).ok()?));
+    let read = |pid| Some(transferred(&read_io(pid)?));
     Ok(each_process(inner, running, read).await?.into_iter().fold(0, u64::saturating_add))
 }
 
@@ -74,10 +74,19 @@ pub(super) async fn each_process<T: Send + 'static>(
     looked.await.map_err(io::Error::other).flatten()
 }
 
+pub(super) fn read_io(pid: u32) -> Option<String> {
+    fs::read_to_string(format!("/proc/{pid}/io")).ok()
+}
+
 fn transferred(io: &str) -> u64 {
-    let pairs = io.lines().filter_map(|it| it.split_once(": "));
-    let counts = pairs.filter(|(name, _)| matches!(*name, "read_bytes" | "write_bytes"));
-    counts.filter_map(|(_, it)| it.parse().ok()).fold(0, u64::saturating_add)
+    counter(io, "read_bytes").saturating_add(counter(io, "write_bytes"))
+}
+
+/// One line's value in the text of `/proc/PID/io`.
+pub(super) fn counter(io: &str, name: &str) -> u64 {
+    io.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Its processor time and its memory; `None` if it has ended.

@@ -20,6 +20,8 @@ pub struct Limits {
     pub(crate) tolerance: Duration,
     /// One that has been healthy is restarted after being unhealthy for this long.
     pub(crate) restart_after: Duration,
+    /// Whether one that has been healthy is neither restarted nor failed while it writes.
+    pub(crate) spares_writers: bool,
     /// An exit after being ready for this long resets the backoff.
     pub stable: Duration,
     /// The first and the longest wait after a failure.
@@ -35,6 +37,7 @@ pub const WITH_VOLUME: Limits = Limits {
     probe_timeout: seconds(3),
     tolerance: seconds(15),
     restart_after: seconds(30),
+    spares_writers: true,
     stable: seconds(1),
     backoff: [Duration::from_millis(100), seconds(10)],
     drain: seconds(5),
@@ -51,6 +54,7 @@ pub const STATELESS: Limits = Limits {
     probe_timeout: seconds(1),
     tolerance: Duration::ZERO,
     restart_after: seconds(60),
+    spares_writers: false,
     stable: seconds(10),
     backoff: [Duration::from_millis(250), seconds(30)],
     drain: seconds(10),
@@ -77,15 +81,19 @@ pub const LOADING_HOLD: Duration = seconds(25);
 pub(crate) const SLOW_START: Duration = seconds(90);
 /// A master steps down after one start that fails this late, if a replica can take over.
 pub const STALLED_START: Duration = seconds(180);
-/// Time for an update's instance to become ready if it listens, and if it does not.
+/// Time for an update's instance to become ready or show a sign of work if it listens, and if it does not.
 pub(crate) const UPDATE_READY: Duration = seconds(60);
 pub(crate) const UPDATE_LISTEN: Duration = seconds(1800);
 /// An update fails if its instance was ready, and then is not for this long.
 pub(crate) const UPDATE_UNREADY: Duration = seconds(10);
-/// An instance is idle if it uses less than one part in so many of a core, for the time below.
+/// An instance is idle if it uses less than one part in so many of a core.
 pub(crate) const IDLE_PARTS: u32 = 20;
-/// That time before an update fails.
-pub(crate) const UPDATE_IDLE: Duration = seconds(15);
+/// An observation without a sign of work lasts this long. The first begins at this age.
+pub(crate) const OBSERVATION: Duration = seconds(30);
+/// The same for an instance that has been healthy, until it has been seen to write.
+pub(crate) const SHORT_OBSERVATION: Duration = seconds(5);
+/// After a sign of work, an instance is probed for this long before it is observed again.
+pub(crate) const OBSERVATION_PAUSE: Duration = seconds(10);
 /// Time to create the next container before an instance is stopped.
 pub const PREPARE: Duration = seconds(10);
 /// The grace period of an instance whose service has been removed.

@@ -1,5 +1,7 @@
 //! Tables for the life of an instance, in virtual time.
 
+use flocker_engine::Activity;
+
 use super::*;
 
 fn terms(has_volume: bool, is_update: bool) -> Terms {
@@ -26,13 +28,37 @@ fn silent(listens: bool) -> Event {
     unready(CheckState::Passing, listens, 0)
 }
 
-/// Probes once a second for an hour, and lists when each thing first happens.
+/// The story of an instance that uses only the processor time that its probes report.
 fn story(terms: &Terms, probe: impl Fn(u64) -> Event) -> String {
+    story_with(terms, &probe, |second| match probe(second) {
+        Event::Unready(Unready { cpu: Some(cpu), .. }) => Activity { cpu, ..Activity::default() },
+        _ => Activity::default(),
+    })
+}
+
+/// Probes once a second for an hour, and lists when each thing first happens. The probes go on during
+/// observations, so that all times are exact.
+fn story_with(
+    terms: &Terms,
+    probe: impl Fn(u64) -> Event,
+    activity: impl Fn(u64) -> Activity,
+) -> String {
+    let mut observing: Option<(Observation, u64)> = None;
     let mut life = Life::new(BootTime::ZERO, false);
     let mut firsts: Vec<(&str, u64)> = Vec::new();
     for second in 0..3600 {
         let was_routable = life.condition.is_routable;
-        for command in life.step(BootTime::from_millis(second * 1000), terms, probe(second)) {
+        let now = BootTime::from_millis(second * 1000);
+        if let Some((observation, began)) = observing {
+            let is_working = !observation.signs(&activity(began), &activity(second)).is_empty();
+            if is_working || second - began >= observation.longest.as_secs() {
+                life.observed(now, is_working);
+                observing = None;
+            }
+        }
+        let commands = life.step(now, terms, probe(second));
+        observing = observing.or_else(|| Some((life.observation()?, second)));
+        for command in commands {
             let word = match command {
                 Command::ReportSlow => "slow",
                 Command::Report(_) => continue,
@@ -91,6 +117,70 @@ fn health_by_volume_and_update() {
             assert_eq!([same.join(", "), added.join(", ")], [expected, verdict], "row {row}");
         }
     }
+}
+
+/// An instance's counters after so many seconds of one kind of work, by the name of its sign.
+const WORK: [(&str, fn(u64) -> Activity); 8] = [
+    ("CPU", |at| Activity { cpu: Duration::from_millis(at * 60), ..Activity::default() }),
+    ("reads", |at| Activity { read: at << 16, ..Activity::default() }),
+    ("writes", |at| Activity { written: at << 14, ..Activity::default() }),
+    ("writes", |at| Activity { stored: at << 14, ..Activity::default() }),
+    ("writes", |at| Activity { files: at, ..Activity::default() }),
+    ("network traffic", |at| Activity { network: at * 300, ..Activity::default() }),
+    ("log lines", |at| Activity { log: at, ..Activity::default() }),
+    ("log lines", |at| Activity { log: at / 29, ..Activity::default() }),
+];
+
+#[test]
+fn an_update_with_any_sign_of_work_never_fails() {
+    for (name, work) in WORK {
+        for has_volume in [true, false] {
+            let told = story_with(&terms(has_volume, true), |_| failing(), work);
+            assert_eq!(told, "unhealthy 0", "{name}");
+        }
+        let mut life = Life::new(BootTime::ZERO, false);
+        life.step(BootTime::from_millis(30_000), &terms(true, true), failing());
+        assert_eq!(life.observation().expect("it is due").signs(&work(0), &work(30)), [name]);
+    }
+}
+
+#[test]
+fn an_update_fails_once_its_work_has_ended_and_despite_the_noise_of_an_idle_runtime() {
+    let ends = |at: u64| Activity { log: at.min(108), ..Activity::default() };
+    assert_eq!(story_with(&terms(true, true), |_| failing(), ends), "unhealthy 0, fails 178");
+    let noise = |at: u64| Activity {
+        cpu: Duration::from_millis(at * 20),
+        read: at * 10_000,
+        written: at * 800,
+        stored: (at / 35) << 15,
+        network: at * 50,
+        ..Activity::default()
+    };
+    assert_eq!(story_with(&terms(true, true), |_| failing(), noise), "unhealthy 0, fails 60");
+}
+
+#[test]
+fn a_port_that_opens_late_does_not_fail_the_update_at_once() {
+    let told = story(&terms(true, true), |at| unready(CheckState::Starting, at >= 300, 0));
+    assert_eq!(told, "slow 90, routed 300, fails 330");
+}
+
+#[test]
+fn one_that_was_healthy_is_spared_only_while_it_writes_to_its_volume() {
+    let relapse = |at| if at < 4 { Event::Ready } else { failing() };
+    let writes = |at| Activity { files: at, ..Activity::default() };
+    for is_update in [true, false] {
+        assert_eq!(story_with(&terms(true, is_update), relapse, writes), "healthy 0, unhealthy 4");
+    }
+    let serves_errors = |at: u64| Activity {
+        cpu: Duration::from_secs(at),
+        written: at << 20,
+        network: at << 20,
+        log: at,
+        ..Activity::default()
+    };
+    let told = story_with(&terms(true, true), relapse, serves_errors);
+    assert_eq!(told, "healthy 0, unhealthy 4, fails 14, restart 34");
 }
 
 #[test]
@@ -161,6 +251,9 @@ fn an_adopted_instance_is_restarted_only_if_it_has_been_healthy() {
         let mut life = Life::new(BootTime::ZERO, has_been_healthy);
         for millis in (0..=45_000).step_by(3_000) {
             life.step(BootTime::from_millis(millis), &terms(true, false), silent(true));
+            if life.observation().is_some() {
+                life.observed(BootTime::from_millis(millis), false);
+            }
         }
         assert_eq!(life.condition.health, expected);
     }
