@@ -63,6 +63,7 @@ impl Fake {
             volume: Some(name("tally-data")),
             node: Some(name("eu-1")),
             state: ServiceState::Running,
+            reason: None,
             address: None,
             pid: None,
             epoch: None,

@@ -37,7 +37,7 @@ pub use balance::{BalanceReport, BalanceRequest, Headroom, Utilization};
 pub use layers::{LayerAnswer, LayerRequest};
 pub use report::{CopyReport, InstanceReport, ReplicaReport, Report, TakeoverReport};
 pub use restore_point::{Capture, RoundReply, RoundStep};
-pub use service_report::{RunningReport, ServiceReport};
+pub use service_report::{CrashLoop, RunningReport, ServiceReport};
 
 // The names under which these types were first released.
 

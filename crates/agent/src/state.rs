@@ -3,7 +3,7 @@
 
 pub(crate) mod abstentions;
 pub mod changes;
-pub(crate) mod crashes;
+pub mod crashes;
 pub mod docker_volumes;
 pub(crate) mod elections;
 pub mod events;

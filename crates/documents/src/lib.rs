@@ -102,9 +102,9 @@ pub use services::{
     ServiceEvent, ServiceFailure, ServiceReply, ServiceRequest, ServiceStats, Setting,
 };
 pub use status::{
-    Attention, BranchStatus, ClusterStatus, InstanceStatus, Liveness, NodeStatus, OperationStatus,
-    PoolStatus, ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Severity, SpaceUsed,
-    Status, UnsavedStatus, VolumeState, VolumeStatus,
+    Attention, BranchStatus, ClusterStatus, DownReason, InstanceStatus, Liveness, NodeStatus,
+    OperationStatus, PoolStatus, ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Severity,
+    SpaceUsed, Status, UnsavedStatus, VolumeState, VolumeStatus,
 };
 pub use tokens::{
     TokenCreate, TokenCreated, TokenList, TokenRevoke, TokenState, TokenStatus, TokensRevoked,

@@ -257,6 +257,9 @@ pub struct ServiceStatus {
     pub node: Option<Name>,
     /// The service's state.
     pub state: ServiceState,
+    /// Why it is `stopped` although it is to run, if a node knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<DownReason>,
     /// The listening address on its node.
     pub address: Option<SocketAddr>,
     /// The process id. Reported only by the service's own node.
@@ -311,6 +314,20 @@ pub enum ServiceState {
     /// Exited with another code, and is not restarted.
     Failed,
     /// Unknown to the reporting node.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Why a service that is to run has no instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum DownReason {
+    /// It has exited by itself, and is started again after a delay.
+    Restarting,
+    /// Its node does not have its image.
+    WaitingForImage,
+    /// A reason that a later release has added.
     #[serde(other)]
     Unknown,
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_api::{Liveness, NodeStatus, OperationStatus};
+use flocker_api::{DownReason, Liveness, NodeStatus, OperationStatus};
 use flocker_base::clock::millis;
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId, VolumeId};
@@ -113,6 +113,7 @@ pub async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Report {
         acme_failures: texts(&routes.orders),
         failing,
         failing_updates,
+        down_reasons: if after.is_none() { down_reasons(cx) } else { BTreeMap::new() },
         docker_lost: cx.docker.lost(),
         storage_trouble: cx.health.complaint().map(|why| cx.with_names(&why)),
         condemned: condition.restored,
@@ -192,6 +193,30 @@ fn failing(cx: &Context) -> (BTreeMap<ServiceId, String>, BTreeSet<ServiceId>) {
         updates.extend((trouble == Trouble::Update).then_some(service));
     }
     (reasons, updates)
+}
+
+/// What keeps services from starting here. The status uses it only for those without any instance.
+fn down_reasons(cx: &Context) -> BTreeMap<ServiceId, DownReason> {
+    let view = cx.map_view();
+    let exited = cx.health.crashes.just_exited(&view, cx.now());
+    let mut reasons = BTreeMap::new();
+    for spec in view.services().map(|listed| &listed.spec) {
+        let is_wanted_here = match spec.volume_id() {
+            Some(volume) => cx.holds(volume).is_some(),
+            None => cx.services.stateless.wants(spec.id),
+        };
+        let reason = if is_wanted_here && cx.docker.answers() && !cx.images.suffice_for(spec) {
+            DownReason::WaitingForImage
+        } else if exited.contains(&spec.id) && (is_wanted_here || spec.volume.is_none()) {
+            DownReason::Restarting
+        } else {
+            continue;
+        };
+        if cx.is_active(spec) && reasons.len() < MAX_FAILING {
+            reasons.insert(spec.id, reason);
+        }
+    }
+    reasons
 }
 
 /// Puts the next page behind what is there.

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use flocker_api::{
-    Attention, BranchStatus, ClusterStatus, Liveness, NodeStatus, OperationStatus, ProblemId,
-    ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Status, StatusReport, TrashStatus,
-    VolumeState, VolumeStatus,
+    Attention, BranchStatus, ClusterStatus, DownReason, Liveness, NodeStatus, OperationStatus,
+    ProblemId, ReplicaStatus, RouteStatus, ServiceState, ServiceStatus, Status, StatusReport,
+    TrashStatus, VolumeState, VolumeStatus,
 };
 use flocker_base::clock::millis;
 use flocker_base::{ClusterId, Epoch, Name, StoreId, WallTime};
@@ -290,6 +290,17 @@ fn replicas(
         .collect()
 }
 
+/// Why a service is stopped although it is to run, if a node says so.
+fn down_reason(
+    sources: &Sources,
+    service: &ServiceSpec,
+    state: ServiceState,
+) -> Option<DownReason> {
+    let is_down = state == ServiceState::Stopped && !service.stopped;
+    let mut reports = sources.reports.values().filter(|_| is_down);
+    reports.find_map(|report| report.down_reasons.get(&service.id).copied())
+}
+
 fn service_status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus {
     let Some(mounted) = service.volume_id() else { return instances::status(sources, service) };
     let at = sources.volumes.binary_search_by_key(&mounted, |(v, _)| v.id);
@@ -316,6 +327,7 @@ fn service_status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus {
         volume: Some(volume.map_or_else(|| service.name.clone(), |(v, _)| v.name.clone())),
         node: instance.map(|(s, _)| s).or(holder).map(|s| sources.name(s)),
         state,
+        reason: down_reason(sources, service, state),
         address: instance.map(|(_, i)| i.address),
         pid: instance.map(|(_, i)| i.pid),
         epoch,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flocker_api::OperationStatus;
+use flocker_api::{DownReason, OperationStatus};
 use flocker_base::{Epoch, Head, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_gossip::lease::Stamp;
 use flocker_placement::takeover::{NodeCondition, VolumeCondition};
@@ -58,6 +58,9 @@ pub struct Report {
     /// The services among `failing` of which a previous version still runs.
     #[serde(default)]
     pub failing_updates: BTreeSet<ServiceId>,
+    /// What keeps services from starting there. Release 0.5 does not report it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub down_reasons: BTreeMap<ServiceId, DownReason>,
     /// The space of its pool. Release 0.1 does not report it.
     #[serde(default)]
     pub pool: Option<PoolSpace>,

@@ -1,5 +1,7 @@
 //! The state of one service on one node, as reported during a rollout.
 
+use std::time::Duration;
+
 use flocker_api::ServiceFailure;
 use flocker_base::ServiceId;
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,9 @@ pub struct ServiceReport {
     /// Why it did not lately, the newest first.
     #[serde(default)]
     pub failures: Vec<ServiceFailure>,
+    /// Release 0.5 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash_loop: Option<CrashLoop>,
 }
 
 /// A service that runs.
@@ -29,4 +34,31 @@ pub struct RunningReport {
     pub ready: bool,
     /// Whether it was started as it is now wanted, as far as is known.
     pub current: bool,
+    /// For how long all of the node's instances have been healthy. Release 0.5 does not report it.
+    #[serde(default)]
+    pub healthy_ms: Option<u64>,
+}
+
+impl RunningReport {
+    /// Its age stands in for a time that the node does not report.
+    pub fn healthy_for(self) -> Duration {
+        Duration::from_millis(self.healthy_ms.unwrap_or(if self.ready { self.for_ms } else { 0 }))
+    }
+}
+
+/// An instance that keeps exiting by itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashLoop {
+    /// The hash of the definition that it runs.
+    pub definition: u64,
+    /// What it does, such as "has crashed 3 times".
+    pub text: String,
+    /// How it ended last.
+    pub cause: String,
+    /// The time from its first exit to its last.
+    pub lasted_ms: u64,
+    pub since_exit_ms: u64,
+    /// For how much longer status reports it if it does not exit again. Status does not report a loop of failed
+    /// starts or of clean exits.
+    pub reported_for_ms: Option<u64>,
 }

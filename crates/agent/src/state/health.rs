@@ -40,7 +40,7 @@ pub struct NodeHealth {
     pub peers: PeerHealth,
     pub space: Measurements,
     pub oom_kills: OomKills,
-    pub(crate) crashes: CrashHistory,
+    pub crashes: CrashHistory,
     /// The projects that Docker Compose runs here although they were taken over.
     pub compose_returns: Mutex<Vec<Finding>>,
     /// Docker's own volumes that containers have mounted in place of a project's.

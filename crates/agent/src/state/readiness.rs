@@ -79,7 +79,7 @@ impl Readiness {
         published.map(|(_, condition)| condition).unwrap_or_default()
     }
 
-    pub(crate) fn healthy_since(&self, service: ServiceId) -> Option<BootTime> {
+    pub fn healthy_since(&self, service: ServiceId) -> Option<BootTime> {
         self.with(service, |record| record.condition.and(record.healthy_since))
     }
 

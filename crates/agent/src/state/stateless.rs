@@ -282,6 +282,15 @@ impl StatelessState {
         state.own.values().filter(|own| own.is_ready()).map(|own| own.service).collect()
     }
 
+    /// Since when all instances of the service that are to stay here have been healthy, if they are.
+    pub fn healthy_since(&self, service: ServiceId) -> Option<BootTime> {
+        let state = locked(&self.state);
+        let staying = state.own.values().filter(|own| own.service == service && !own.ends);
+        let times: Option<Vec<_>> =
+            staying.map(|own| own.is_ready().then_some(own.since)).collect();
+        times?.into_iter().max()
+    }
+
     /// What this node reports for a status.
     pub fn reports(&self) -> Vec<InstanceReport> {
         let state = locked(&self.state);

@@ -100,6 +100,7 @@ fn mesh() -> Status {
             volume: Some(name("tally-data")),
             node: Some(name("eu-1")),
             state: ServiceState::Running,
+            reason: None,
             address: Some(([127, 0, 0, 1], 40_001).into()),
             pid: Some(4711),
             epoch: Some(Epoch::new(0, 3)),

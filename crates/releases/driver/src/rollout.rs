@@ -16,7 +16,8 @@ use flocker_agent::state;
 use flocker_api::{ApiError, ErrorCode, Progress, ServiceFailure, StepState};
 use flocker_base::clock::millis;
 use flocker_base::sync::locked;
-use flocker_base::{Name, ServiceId, StoreId};
+use flocker_base::{BootTime, Name, ServiceId, StoreId};
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
 use flocker_records::lifecycle::Phase;
@@ -28,6 +29,7 @@ use crate::revisions;
 
 mod first_copies;
 mod kept_files;
+mod stability;
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -58,12 +60,15 @@ pub async fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
     let (view, now) = (cx.map_view(), cx.now());
     let instances: HashMap<_, _> =
         locked(&cx.services.instances).iter().map(|i| (i.service, i.clone())).collect();
+    let healthy_ms =
+        |since: Option<BootTime>| Some(since.map_or(0, |at| millis(now.saturating_since(at))));
     let standing = |service: &ServiceId| {
         let spec = view.service(service).map(|listed| &listed.spec);
         let runs = instances.get(service).map(|instance| RunningReport {
             for_ms: millis(now.saturating_since(instance.started)),
             ready: cx.services.readiness.condition(*service, instance.epoch).is_healthy(),
             current: spec.is_some_and(|spec| cx.is_current(spec)),
+            healthy_ms: healthy_ms(cx.services.readiness.healthy_since(*service)),
         });
         let runs = runs.or_else(|| {
             let own = all.iter().filter(|it| it.one_of.is_some_and(|of| of.service == *service));
@@ -73,6 +78,7 @@ pub async fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
                 for_ms: millis(now.saturating_since(oldest.started)),
                 ready: state.condition.is_healthy(),
                 current: spec.is_some_and(|spec| monitor::is_current(cx, spec, oldest)),
+                healthy_ms: healthy_ms(cx.services.stateless.healthy_since(*service)),
             })
         });
         ServiceReport {
@@ -83,6 +89,9 @@ pub async fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
                 .is_some_and(|volume| cx.holds(volume).is_some()),
             runs,
             failures: cx.events.failures_of(*service),
+            crash_loop: spec
+                .filter(|spec| cx.is_active(spec))
+                .and_then(|spec| cx.health.crashes.crash_loop(&view, spec, now)),
         }
     };
     asked.iter().take(ASKED_AT_ONCE).map(standing).collect()
@@ -110,9 +119,12 @@ pub(crate) async fn with(
 
 /// What a wait is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Goal {
+pub enum Goal {
+    /// For the steps of an operation, for which clients may be waiting.
     Ready,
-    /// Ready, and past the time in which an update is monitored.
+    /// Healthy for the time of `monitor`, and no service of the project is in a crash loop.
+    Stable,
+    /// Stable, and its update has succeeded.
     Updated,
     /// Ready again after an automatic rollback.
     Restored,
@@ -128,7 +140,12 @@ pub async fn wait(
     wait_until(cx, wanted, (within, Goal::Ready), progress).await
 }
 
-/// The same, and until their updates have succeeded. After a rollback it waits for the previous definition
+/// The time to add to a fixed timeout, so that these services can prove stable within it.
+pub fn longest_monitor(view: &MapView, services: &[ServiceSpec]) -> Duration {
+    services.iter().map(|spec| updates::policy(view, spec.id).monitor).max().unwrap_or_default()
+}
+
+/// Waits until the services are stable and their updates have succeeded. After a rollback it waits for the previous definition
 /// before it returns the error.
 pub(crate) async fn wait_for_updates(
     cx: &Arc<Context>,
@@ -169,14 +186,15 @@ fn check_updates<'a>(
         }
         let pending = updates::pending(&view, spec).filter(|it| it.update.reversible);
         if let Some(pending) = pending {
-            let time = humantime::format_duration(pending.policy.monitor);
-            reasons.entry(spec.id).or_insert_with(|| format!("must stay healthy for {time}"));
+            let monitor = pending.policy.monitor;
+            reasons.entry(spec.id).or_insert_with(|| stability::must_stay_healthy(monitor));
         }
     }
     Ok(())
 }
 
-async fn wait_until(
+/// Waits until each service has reached the goal, or is stopped if it is wanted so.
+pub async fn wait_until(
     cx: &Arc<Context>,
     wanted: &[ServiceSpec],
     (within, goal): (Duration, Goal),
@@ -185,6 +203,8 @@ async fn wait_until(
     let began = cx.now();
     let mut left: BTreeMap<ServiceId, (&ServiceSpec, String)> =
         wanted.iter().map(|spec| (spec.id, (spec, String::new()))).collect();
+    let mut watch = matches!(goal, Goal::Stable | Goal::Updated)
+        .then(|| stability::Watch::new(&cx.map_view(), wanted, began, within));
     loop {
         let elapsed = cx.now().saturating_since(began);
         let tell = |service: &Name, text: &str, state| {
@@ -198,6 +218,10 @@ async fn wait_until(
         let (mut reasons, quoted) = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
         if goal == Goal::Updated {
             check_updates(cx, left.values().map(|(spec, _)| *spec), &mut reasons)?;
+        }
+        if let Some(watch) = &mut watch {
+            let awaited: Vec<&ServiceSpec> = left.values().map(|(spec, _)| *spec).collect();
+            Box::pin(watch.check(cx, &awaited, &mut reasons, progress)).await?;
         }
         left.retain(|id, (spec, said)| match reasons.get(id) {
             Some(why) => {
@@ -221,7 +245,7 @@ async fn wait_until(
                 false
             }
         });
-        if left.is_empty() {
+        if left.is_empty() && watch.as_ref().is_none_or(stability::Watch::is_clear) {
             return Ok(());
         }
         if elapsed >= within {
@@ -458,7 +482,8 @@ mod tests {
     #[test]
     fn each_reason_to_wait_is_told() {
         let node = Name::new("eu-1").expect("a name");
-        let runs = |ready, current| Some(RunningReport { for_ms: 1, ready, current });
+        let runs =
+            |ready, current| Some(RunningReport { for_ms: 1, ready, current, healthy_ms: None });
         let failure = ServiceFailure {
             at: WallTime::from_millis(1),
             node: node.clone(),
@@ -471,6 +496,7 @@ mod tests {
             leads,
             runs,
             failures: failed.then(|| failure.clone()).into_iter().collect(),
+            crash_loop: None,
         };
         for (stopped, standing, says) in [
             (false, standing(true, runs(true, true), true), None),

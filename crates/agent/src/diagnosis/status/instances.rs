@@ -3,7 +3,7 @@
 use flocker_api::{InstanceStatus, ServiceState, ServiceStatus};
 use flocker_gossip::model::ServiceSpec;
 
-use super::Sources;
+use super::{Sources, down_reason};
 
 /// The service with the instances that nodes report.
 pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus {
@@ -44,6 +44,7 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
         volume: None,
         node: None,
         state,
+        reason: down_reason(sources, service, state),
         address: None,
         pid: None,
         epoch: None,

@@ -202,9 +202,12 @@ impl Controller {
                 view.service(&exit.service).filter(|_| cx.holds(exit.volume) == Some(exit.epoch));
             if let Some(service) = service.filter(|it| cx.is_current(&it.spec)) {
                 cx.services.update_failures.exited(&view, &service.spec, &why);
+                let ready_for = cx.services.readiness.served_for(exit.service, cx.now());
                 let crash = Crash {
                     at: cx.now(),
-                    was_ready: !cx.services.readiness.served_for(exit.service, cx.now()).is_zero(),
+                    was_ready: !ready_for.is_zero(),
+                    ready_for,
+                    why: &why,
                     is_out_of_memory: cx.health.oom_kills.has_caused(exit.how, cx.now()),
                 };
                 cx.health.crashes.note(&view, &service.spec, exit, crash);

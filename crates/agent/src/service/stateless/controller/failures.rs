@@ -1,6 +1,7 @@
 //! Counts the failures of instances on this node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_base::ServiceId;
 use flocker_base::sync::locked;
@@ -69,10 +70,12 @@ impl Controller {
             view.service(&own.service).filter(|it| definition(&view, &it.spec) == own.definition);
         if let Some(service) = current.filter(|_| !completes) {
             cx.services.update_failures.exited(&view, &service.spec, &why);
+            let unchanged_for = cx.now().saturating_since(own.since);
             let crash = Crash {
                 at: cx.now(),
-                was_ready: own.is_ready()
-                    || cx.now().saturating_since(own.since) >= STATELESS.stable,
+                was_ready: own.is_ready() || unchanged_for >= STATELESS.stable,
+                ready_for: if own.is_ready() { unchanged_for } else { Duration::ZERO },
+                why: &why,
                 is_out_of_memory: cx.health.oom_kills.has_caused(exit.how, cx.now()),
             };
             cx.health.crashes.note(&view, &service.spec, exit, crash);
