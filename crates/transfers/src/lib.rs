@@ -97,14 +97,16 @@ impl Reporter {
         self.send(Signal::Step(Progress { step: step.to_owned(), text, state, elapsed_ms })).await;
     }
 
-    /// Waits until these services are ready, and shows what they wait for.
+    /// Waits until these services have reached the goal, and shows what they wait for.
     pub async fn await_services(
         &self,
         services: &[ServiceSpec],
+        goal: rollout::Goal,
         within: Duration,
     ) -> Result<(), ApiError> {
         let (steps, mut reported) = mpsc::channel::<Progress>(64);
-        let waiting = async move { rollout::wait(&self.cx, services, within, &steps).await };
+        let waiting =
+            async move { rollout::wait_until(&self.cx, services, (within, goal), &steps).await };
         let reporting = async {
             while let Some(Progress { step, state, text, .. }) = reported.recv().await {
                 self.step(&step, state, text).await;

@@ -26,6 +26,7 @@ use flocker_protocol::compose::{RETIRED_SUFFIX, Stopped, normalized};
 use flocker_protocol::messages::{Import, MachineCommand, TakeoverOptions, VolumeCommand};
 use flocker_records::annotations::TAKEN_OVER;
 use flocker_releases::deployment::projects::{self, Origin};
+use flocker_releases::rollout::Goal;
 use flocker_replicate::transfer::Totals;
 use indicatif::HumanBytes;
 
@@ -356,6 +357,7 @@ impl Coordinator {
         let services: Vec<_> =
             services.filter(|spec| names.contains(&unit(spec))).cloned().collect();
         // The usual hint refers to services that are about to be removed.
-        self.user.await_services(&services, within).await.map_err(|error| error.hint(""))
+        let ready = self.user.await_services(&services, Goal::Ready, within).await;
+        ready.map_err(|error| error.hint(""))
     }
 }

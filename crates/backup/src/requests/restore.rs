@@ -21,6 +21,7 @@ use flocker_protocol::backup::{Action, BackupCommand, Restore, Restored, Restore
 use flocker_protocol::with_hint;
 use flocker_releases::deployment::replacement;
 use flocker_releases::deployment::waiting::awaitable;
+use flocker_releases::rollout::{Goal, longest_monitor};
 use flocker_routes::acme::records;
 use flocker_transfers::{master, unless};
 use serde::{Deserialize, Serialize};
@@ -262,7 +263,8 @@ impl Coordinator<'_> {
             return Ok(());
         }
         let services = awaitable(services, &plan.never_ready);
-        self.user.await_services(&services, READY_TIMEOUT).await
+        let within = READY_TIMEOUT + longest_monitor(&view, &services);
+        self.user.await_services(&services, Goal::Stable, within).await
     }
 
     async fn restore_path(

@@ -224,7 +224,9 @@ pub async fn run(
         change(cx, &wanted).await?;
     }
     let name = wanted.name.clone();
-    let waited = rollout::wait_for_updates(cx, &[wanted], ROLLBACK_TIMEOUT, progress).await;
+    let wanted = [wanted];
+    let within = ROLLBACK_TIMEOUT + rollout::longest_monitor(&cx.map_view(), &wanted);
+    let waited = rollout::wait_for_updates(cx, &wanted, within, progress).await;
     waited.map_err(|error| after_change(&text, error))?;
     Ok(ServiceChanged { services: vec![name], text })
 }

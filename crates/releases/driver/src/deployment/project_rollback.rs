@@ -107,7 +107,8 @@ pub async fn run(
     let ready = async {
         let left = awaited.until_applied(cx, READY_TIMEOUT, progress).await?;
         let services = startable_without(&cx.map_view(), project, &never_ready);
-        awaited.until_ready(cx, &services, left, progress).await
+        let within = left + crate::rollout::longest_monitor(&cx.map_view(), &services);
+        awaited.until_ready(cx, &services, within, progress).await
     };
     Box::pin(ready).await.map_err(|error| with_hint(after_change(error), &report.text()))?;
     Ok(report)
