@@ -82,8 +82,8 @@ pub(crate) struct Deploy {
     /// With --plan or --check, show private values, such as commands and variables.
     #[arg(long)]
     pub(crate) show_values: bool,
-    /// Wait until every service is ready and up to date, for 5 minutes or `--timeout`. Fails if an
-    /// update is rolled back.
+    /// Wait until every service is up to date and has stayed healthy, for 5 minutes or `--timeout`.
+    /// Fails if an update is rolled back, or a service of the project keeps crashing.
     #[arg(long)]
     pub(crate) wait: bool,
 }

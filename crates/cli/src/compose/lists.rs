@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, UNIX_EPOCH};
 
-use flocker_api::{ApiError, ServiceState};
+use flocker_api::{ApiError, DownReason, ServiceState};
 use flocker_base::{Clock as _, SystemClock};
 use flocker_manifest::loader::{self, Options};
 use flocker_model::{PublishedPort, Transport};
@@ -161,6 +161,8 @@ pub(super) async fn ls(compose: &Compose, args: &Ls) -> Result<(), Ended> {
             .filter(|own| belongs_to(&all, &project.name, Kind::Service, own.name.as_str()))
         {
             let state = match own.state {
+                ServiceState::Stopped if own.reason == Some(DownReason::Restarting) => "restarting",
+                ServiceState::Stopped if own.reason.is_some() => "created",
                 ServiceState::Stopped | ServiceState::Completed | ServiceState::Failed => "exited",
                 ServiceState::Waiting => "created",
                 ServiceState::Unknown => "unknown",
@@ -168,7 +170,8 @@ pub(super) async fn ls(compose: &Compose, args: &Ls) -> Result<(), Ended> {
             };
             *counts.entry(state).or_default() += own.instances.len().max(1);
         }
-        counts.retain(|state, _| args.all || matches!(*state, "running" | "unknown"));
+        counts
+            .retain(|state, _| args.all || matches!(*state, "running" | "restarting" | "unknown"));
         let status =
             Vec::from_iter(counts.iter().map(|(state, count)| format!("{state}({count})")));
         // The cluster stores only the directory. Its default files count if they name this project.

@@ -28,11 +28,18 @@ pub(super) struct Began {
     wall: WallTime,
     /// Whether it has deployed, and so fails if an update does.
     has_deployed: bool,
+    /// Whether the agent's wait follows, which tells a crash loop from a few crashes.
+    defers_crashes: bool,
 }
 
 impl Began {
     pub(super) fn now() -> Self {
-        Self { boot: SystemClock.boot(), wall: SystemClock.wall(), has_deployed: false }
+        Self {
+            boot: SystemClock.boot(),
+            wall: SystemClock.wall(),
+            has_deployed: false,
+            defers_crashes: false,
+        }
     }
 
     pub(super) fn deployment() -> Self {
@@ -116,7 +123,7 @@ impl Project<'_> {
         Ok(())
     }
 
-    /// With `--wait`, waits until the services are healthy and their updates have succeeded.
+    /// With `--wait`, waits until the services have stayed healthy and their updates have succeeded.
     pub(super) async fn wait(
         &self,
         services: &[Name],
@@ -124,6 +131,7 @@ impl Project<'_> {
         began: Began,
     ) -> Result<(), ApiError> {
         if args.wait {
+            let began = Began { defers_crashes: true, ..began };
             self.until(with(services, Condition::Healthy), began).await?;
             deploy::until_ready(&self.compose.context, services.to_vec()).await?;
             self.report(services, "Healthy");
@@ -151,6 +159,10 @@ impl Project<'_> {
                 }
                 let mut own = found.containers.iter().filter(|own| own.service == *name);
                 let is_down = own.clone().all(|own| own.pid == 0);
+                let has_exited = own.clone().any(|own| own_exit(own, began.elapsed()).is_some());
+                if has_exited && began.defers_crashes {
+                    continue;
+                }
                 if !has_reached(&found, &awaited, began.elapsed())? {
                     if is_down && awaited.1 == Condition::Started && polls % POLLS_PER_CHECK == 0 {
                         self.check_failures(name, began).await?;

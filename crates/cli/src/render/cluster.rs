@@ -12,8 +12,8 @@ use flocker_protocol::style::{Mark, Style};
 
 use super::tables::{fails_over, lines, plain};
 use super::values::{
-    self, UNKNOWN, of_liveness, of_replica_in, of_service, of_severity, of_volume, or_unknown,
-    span, span_or_unknown,
+    self, UNKNOWN, of_liveness, of_replica_in, of_severity, of_status, of_volume, or_unknown, span,
+    span_or_unknown,
 };
 
 /// The mesh view.
@@ -216,7 +216,7 @@ fn services(text: &mut String, status: &Status, style: &Style) {
     let _ = writeln!(text, "\n{}", style.heading("Services"));
     let mut table = plain();
     for service in &status.services {
-        let (mark, state) = of_service(service.state);
+        let (mark, state) = of_status(service);
         let mut row = vec![format!("{} {}", style.mark(mark), service.name), state.to_owned()];
         if let Some(wanted) = service.wanted {
             row.push(format!("on {}", places(&service.instances)));

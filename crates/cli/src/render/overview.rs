@@ -11,7 +11,7 @@ use flocker_protocol::style::{Mark, Style};
 
 use super::cluster::{next, operations, places, problem};
 use super::tables::{lines, plain};
-use super::values::{self, is_down, of_replica_in, of_service, or_unknown, span};
+use super::values::{self, is_down, of_replica_in, of_status, or_unknown, span};
 
 const NOT_APPLICABLE: &str = "-";
 
@@ -70,7 +70,7 @@ fn row(
     backups: Option<&BackupStatus>,
     style: &Style,
 ) -> [String; 6] {
-    let (mut mark, word) = of_service(service.state);
+    let (mut mark, word) = of_status(service);
     let (mut state, mut node) = (word.to_owned(), or_unknown(service.node.as_ref()));
     if let Some(wanted) = service.wanted {
         node = places(&service.instances);

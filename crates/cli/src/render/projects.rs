@@ -11,7 +11,7 @@ use flocker_protocol::style::{Mark, Style};
 use serde::Serialize;
 
 use super::tables::{finish, lines, plain};
-use super::values::{clean, of_service, span, time};
+use super::values::{clean, of_service, of_status, span, time};
 
 /// A line of `flocker ls`.
 #[derive(Serialize)]
@@ -88,6 +88,7 @@ pub(crate) fn ps(services: &[ServiceStatus], inventory: &Inventory, style: &Styl
                 }
                 ServiceState::Completed if definition.job.is_some() => (Mark::Good, "scheduled"),
                 ServiceState::Completed if definition.on_demand => (Mark::Good, "on demand"),
+                ServiceState::Stopped if instance.is_none() => of_status(service),
                 state => of_service(state),
             };
             let role = if definition.primary && !is_one_off { ", primary" } else { "" };

@@ -8,13 +8,13 @@ use flocker_api::{
 };
 use flocker_protocol::style::Style;
 
-use super::values::{clean, of_replica_in, of_service, or_unknown, span, time};
+use super::values::{clean, of_replica_in, of_service, of_status, or_unknown, span, time};
 
 /// All that is known of a service.
 #[must_use]
 pub fn service(it: &ServiceDetails, style: &Style) -> String {
     let status = &it.status;
-    let (mark, state) = of_service(status.state);
+    let (mark, state) = of_status(status);
     let mut text = format!("{}  {} {state}", status.name, style.mark(mark));
     if let Some(node) = &status.node {
         let _ = write!(text, " on {node}");

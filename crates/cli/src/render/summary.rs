@@ -9,7 +9,7 @@ use flocker_protocol::style::{Mark, Style};
 
 use super::cluster::{head, problem};
 use super::tables::{lines, plain};
-use super::values::{self, of_service, of_volume};
+use super::values::{self, of_status, of_volume};
 
 /// The fewest lines that a summary is given.
 const MIN_ROWS: usize = 16;
@@ -120,7 +120,7 @@ fn counts(report: &StatusReport, style: &Style) -> String {
     if !status.trash.is_empty() {
         let _ = write!(volumes, "; {} in the trash", status.trash.len());
     }
-    let services = tally(&mut status.services.iter().map(|it| of_service(it.state).1));
+    let services = tally(&mut status.services.iter().map(|it| of_status(it).1));
     let mut rows = vec![
         ("Volumes", volumes),
         ("Services", services),

@@ -4,7 +4,7 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table};
 use flocker_api::{InstanceStats, InstanceStatus, ServiceState, ServiceStatus, VolumeStatus};
 use flocker_protocol::style::Style;
 
-use super::values::{self, of_replica_in, of_service, of_volume, or_unknown};
+use super::values::{self, of_replica_in, of_service, of_status, of_volume, or_unknown};
 
 /// The services as a table.
 #[must_use]
@@ -19,7 +19,7 @@ pub fn services(services: &[ServiceStatus], style: &Style) -> String {
     }
     table.set_header(header);
     for service in services {
-        let (mark, state) = of_service(service.state);
+        let (mark, state) = of_status(service);
         let mut row = vec![service.name.to_string(), format!("{} {state}", style.mark(mark))];
         if let Some(wanted) = service.wanted {
             row.extend(instances(service, wanted, style.wide));

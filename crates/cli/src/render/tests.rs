@@ -248,6 +248,26 @@ tally-data  ● active  eu-1    3      eu-2 current  yes
 }
 
 #[test]
+fn a_service_that_is_to_run_is_not_called_stopped() {
+    use flocker_api::DownReason::{Restarting, Unknown, WaitingForImage};
+    for (reason, word) in [
+        (None, " stopped"),
+        (Some(Unknown), " stopped"),
+        (Some(Restarting), " restarting"),
+        (Some(WaitingForImage), " waiting for image"),
+    ] {
+        let mut mesh = mesh();
+        mesh.services[0].state = ServiceState::Stopped;
+        mesh.services[0].reason = reason;
+        let style = Style::default();
+        let ps = projects::ps(&mesh.services, &Default::default(), &style);
+        for text in [ps, services(&mesh.services, &style), status(&mesh, &style)] {
+            assert!(text.contains(word), "{text}");
+        }
+    }
+}
+
+#[test]
 fn a_service_in_many_places_shows_each() {
     let instance = |node, state, port| InstanceStatus {
         node: name(node),

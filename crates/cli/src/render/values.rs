@@ -4,7 +4,8 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use flocker_api::{
-    Liveness, ReplicaStatus, ServiceState, Severity, Status, VolumeState, VolumeStatus,
+    DownReason, Liveness, ReplicaStatus, ServiceState, ServiceStatus, Severity, Status,
+    VolumeState, VolumeStatus,
 };
 use flocker_base::{Name, WallTime};
 use flocker_manifest::policy::NEVER_MS;
@@ -96,6 +97,17 @@ pub(super) const fn of_volume(state: VolumeState, can_fail_over: bool) -> (Mark,
         VolumeState::NeedsDecision => (Mark::Down, "needs a decision"),
         VolumeState::Deleted => (Mark::Down, "deleted"),
         VolumeState::Unknown => (Mark::Unknown, "unknown"),
+    }
+}
+
+/// A service's state, or the reason for which it is down.
+pub(super) const fn of_status(service: &ServiceStatus) -> (Mark, &'static str) {
+    match (service.state, service.reason) {
+        (ServiceState::Stopped, Some(DownReason::Restarting)) => (Mark::Down, "restarting"),
+        (ServiceState::Stopped, Some(DownReason::WaitingForImage)) => {
+            (Mark::Down, "waiting for image")
+        }
+        (state, _) => of_service(state),
     }
 }
 

@@ -3,7 +3,7 @@
 const MAX_ROWS = 50;
 const MARKS = { good: "●", warn: "◐", bad: "○" };
 const GOOD = ["live", "active", "running", "completed"];
-const BAD = ["suspected", "needs-decision", "failed", "unhealthy", "critical", "unknown"];
+const BAD = ["suspected", "needs-decision", "failed", "restarting", "unhealthy", "critical", "unknown"];
 
 export const byId = (id) => document.getElementById(id);
 export const isGood = (word) => GOOD.includes(word);

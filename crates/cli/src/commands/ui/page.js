@@ -82,10 +82,11 @@ function serviceRow(service, status) {
   const { data } = detailsOf(service);
   const ready = instancesOf(service).filter(({ state }) => state === "running").length;
   const isShort = service.state === "running" && ready < service.wanted;
+  const word = (service.state === "stopped" && service.reason?.replaceAll("-", " ")) || service.state;
   return [
     link("logs", service),
     data?.definition[0]?.value ?? muted(data ? "process" : "–"),
-    service.state === "completed" && jobOf(service)?.runs.length === 0 ? muted("not run yet") : mark(isShort ? "warning" : service.state, service.wanted > 1 ? `${service.state} ${ready}/${service.wanted}` : service.state),
+    service.state === "completed" && jobOf(service)?.runs.length === 0 ? muted("not run yet") : mark(isShort ? "warning" : word, service.wanted > 1 ? `${word} ${ready}/${service.wanted}` : word),
     ...usage(nodesOf(service), (instance) => instance.service === service.name),
     nodesOf(service).map((node) => element("span", "item", node)),
     routesOf(service, status),
