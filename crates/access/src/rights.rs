@@ -9,6 +9,7 @@ use flocker_manifest::project::Project;
 use flocker_model::{ProjectSpec, RouteKey, SecretName, ServiceSpec};
 use flocker_plan::deploy::project::{Images, Resolution, unit};
 use flocker_plan::deploy::{Existing, routes_of_members};
+use flocker_records::lifecycle::fallback;
 use flocker_releases_core::definitions::Definitions;
 
 use crate::claims::Claims;
@@ -226,7 +227,18 @@ impl Admission<'_> {
     /// whoever has deployed them.
     pub fn check_deployed(&self, project: &Name) -> Result<(), ApiError> {
         self.rights.require_project(project)?;
-        self.check_definitions(&Definitions::read(self.view, project), "as deployed")
+        let definitions = Definitions::read(self.view, project);
+        self.check_definitions(&definitions, "as deployed")?;
+        // While an update waits, commands reach the previous definition.
+        let claims = Claims::new(*self, project);
+        for spec in definitions.specs().filter_map(|spec| fallback(self.view, spec)) {
+            let key = key_of(&definitions.project, unit(&spec));
+            let needs = [settings::of_engine(&spec.engine), claims.of_engine(&spec.engine)];
+            let marked = |need: Need| Need { key: format!("{} (as it runs)", need.key), ..need };
+            self.rights
+                .require(needs.into_iter().flatten().map(|need| marked(need.of_service(key))))?;
+        }
+        Ok(())
     }
 
     /// Checks stored definitions. `when` says which they are.

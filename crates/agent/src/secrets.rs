@@ -19,7 +19,7 @@ use flocker_manifest::{
 };
 use flocker_proxy::{Certificate, Htpasswd, SshKey};
 use flocker_records::annotations::SECRET_GENERATION;
-use flocker_records::saved_secrets;
+use flocker_records::{held_secrets, saved_secrets};
 
 use crate::context::Context;
 use crate::context::lookup::require_member;
@@ -104,6 +104,7 @@ fn replace(cx: &Context, name: &SecretName, edits: &[Edit]) -> Result<(), ApiErr
     let view = cx.map_view();
     let saved = saved_secrets::all(&view).filter(|saved| saved.name == *name);
     let mut saved: Vec<_> = saved.map(|saved| saved.removal()).collect();
+    saved.extend(held_secrets::forget(&view, name));
     if view.projects().any(|project| project.secrets.values().any(|own| own == name)) {
         let generation = SECRET_GENERATION.readable(&view, name).unwrap_or(0);
         saved.push(SECRET_GENERATION.set(name, &generation.wrapping_add(1)));

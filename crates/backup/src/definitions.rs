@@ -11,7 +11,7 @@ use flocker_agent::context::Context;
 use flocker_agent::service::{bundles, images};
 use flocker_api::ApiError;
 use flocker_base::WallTime;
-use flocker_gossip::model::{BundleId, ContainerSpec, ImagePin};
+use flocker_gossip::model::{BundleId, ContainerSpec, ImagePin, SecretName, ServiceSpec};
 use flocker_manifest::SecretValue;
 use flocker_manifest::route::rules::url;
 use flocker_notifications::annotations::NOTIFY_RECEIVER;
@@ -20,7 +20,7 @@ use flocker_protocol::api_token::TokenId;
 use flocker_protocol::backup::{Attachments, Backup};
 use flocker_protocol::link::on_thread;
 use flocker_records::annotations::{NETWORK_RANGE, ROUTE_FROM_FILE, ROUTE_RULE, SCHEDULE};
-use flocker_records::{groups, isolation, lifecycle, projects};
+use flocker_records::{groups, held_secrets, isolation, lifecycle, projects};
 use flocker_releases_core::ran;
 use flocker_releases_core::target::present;
 use flocker_restic::{Call, Restic, ResticError};
@@ -47,6 +47,7 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
     let (view, mut all) = (cx.map_view(), records(cx, settings));
     all.is_what_ran = true;
     let (mut absent, mut differs) = (Vec::new(), false);
+    let mut secrets = Vec::new();
     for index in 0..all.services.len() {
         let saved = &all.services[index].spec;
         let Some((project, listed)) = all.service_owner(saved).zip(view.service(&saved.id)) else {
@@ -59,6 +60,7 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
                 all.never_ready.extend(is_unready.then_some(spec.id));
             }
             Some(earlier) => {
+                secrets.extend(held_values(cx, &earlier));
                 let mut spec = groups::restorable(&view, &earlier, saved).unwrap_or(earlier);
                 spec.stopped = saved.stopped;
                 isolation::settle(&view, &mut spec);
@@ -66,11 +68,23 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
             }
         }
     }
+    all.secrets.extend(secrets);
     if differs || !absent.is_empty() {
         all.remove_services(&absent);
         ran::drop_absent_dependencies(all.services.iter_mut().map(|it| &mut it.spec).collect());
     }
     all
+}
+
+/// The values of secrets that a previous definition keeps while its update waits.
+fn held_values(cx: &Context, service: &ServiceSpec) -> Vec<(SecretName, SecretValue)> {
+    let view = cx.map_view();
+    let open = |name: &SecretName| {
+        let sealed = held_secrets::held(&view, service, name)?;
+        let value = cx.certificate.sealing_key().ok()?.open(name, &sealed).ok()?;
+        Some((name.clone(), SecretValue::new(value.to_vec())))
+    };
+    service.secrets.iter().filter_map(|used| open(&used.secret)).collect()
 }
 
 /// What this node's map has now.
@@ -96,7 +110,7 @@ pub(crate) fn records(cx: &Context, settings: Option<&Settings>) -> Definitions 
         isolation::settle(&view, &mut spec);
         let runs = lifecycle::progress(&view, spec.id);
         if is_job(&spec)
-            && runs.started.is_none()
+            && (runs.started.is_none() || lifecycle::is_scheduled(&spec))
             && runs.exited.is_none()
             && SCHEDULE
                 .under(&view, &spec.id)

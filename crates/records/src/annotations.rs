@@ -64,6 +64,9 @@ annotations! {
     /// Each source has its own key, so that the order of two handovers does not depend on clocks.
     HANDOVER: "handover/" (VolumeId, StoreId) => (Epoch, StoreId), POSTCARD,
         "an interrupted move of the member is not resumed";
+    /// A revision, and the sealed value that it keeps while its update waits.
+    HELD_SECRET: "held-secret/" (ServiceId, SecretName) => (u64, Vec<u8>), POSTCARD,
+        "the service reads the secret's present value";
     /// Present once a node's only copies are known: `true` if it reports them itself, `false` if a drain has found none.
     HISTORY_KNOWN: "history-known/" StoreId => bool, TEXT, "removing that node may need --force";
     /// What that node has of the volume's history and some replica lacks, and why it gets no more.

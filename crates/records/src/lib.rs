@@ -6,7 +6,7 @@
 //! | `annotations` | typed keys for the values that the released records have no field for |
 //! | `lifecycle`, `updates`, `instance` | whether a service is to run, how far its update has come, and the life of one instance |
 //! | `history` | which snapshots and branches were deleted, and which only one node has |
-//! | `spec_hash` | what a service is wanted as |
+//! | `spec_hash`, `held_secrets` | what a service is wanted as, and which values of its secrets it reads |
 //! | `ensembles`, `groups`, `generations`, `primaries`, `mirrors` | services that replicate one another or share a volume |
 //! | `route_changes` | which rules to store with a change of routes, and what to tell the user |
 //! | `view`, `directory`, `isolation` | sites, networks, and which service reaches which |
@@ -19,6 +19,7 @@ pub mod docker_stops;
 pub mod ensembles;
 pub mod generations;
 pub mod groups;
+pub mod held_secrets;
 pub mod history;
 pub mod host_paths;
 pub mod images;

@@ -14,6 +14,7 @@ use flocker_placement::instances::number_of;
 use flocker_plan::model::Decode as _;
 
 pub mod database;
+mod jobs;
 pub mod naming;
 pub mod schedule;
 
@@ -79,7 +80,45 @@ pub fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
     {
         return Phase::Active;
     }
-    let (own, revision) = (progress(view, service.id), revision_in(view, service));
+    match progress(view, service.id).exited {
+        Some((exited, code))
+            if exited == revision_in(view, service) && policy(service) != RestartPolicy::Always =>
+        {
+            Phase::Exited(code)
+        }
+        _ => unmet(view, service).map_or(Phase::Active, Phase::Waiting),
+    }
+}
+
+/// What a definition waits for. Unlike [`phase`], it also tells that of a scheduled job.
+pub fn awaited(view: &MapView, service: &ServiceSpec) -> Option<Dependency> {
+    if is_scheduled(service) {
+        return unmet(view, service);
+    }
+    match phase(view, service) {
+        Phase::Waiting(dependency) => Some(dependency),
+        _ => None,
+    }
+}
+
+/// Whether it is a job with a schedule, even if that is off.
+pub fn is_scheduled(service: &ServiceSpec) -> bool {
+    service.options().job && service.options().policy().schedule.is_some()
+}
+
+/// The dependency that delays the first start of this revision. Later starts do not wait, so no failover does.
+fn unmet(view: &MapView, service: &ServiceSpec) -> Option<Dependency> {
+    let own = progress(view, service.id);
+    let revision = revision_in(view, service);
+    let is_previous =
+        || own.fallback.as_ref().is_some_and(|(_, before)| self::revision(before) == revision);
+    if own.started == Some(revision) || is_previous() {
+        return None;
+    }
+    // A scheduled job has no first start for which a server would have to be up.
+    if is_scheduled(service) {
+        return jobs::unfinished(view, service);
+    }
     // Turns order the updates of members. If a sick one waited for a sibling, each would wait for the other.
     // A new member starts before their updates, so it needs only a sibling's previous revision.
     let is_update = own.fallback.as_ref().is_some_and(|(of, _)| *of == revision);
@@ -91,26 +130,13 @@ pub fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
             })
         })
     };
-    match own.exited {
-        Some((exited, code)) if exited == revision && policy(service) != RestartPolicy::Always => {
-            Phase::Exited(code)
-        }
-        // Only the first start waits, so no failover does.
-        _ if own.started == Some(revision) => Phase::Active,
-        _ if own
-            .fallback
-            .as_ref()
-            .is_some_and(|(_, before)| self::revision(before) == revision) =>
-        {
-            Phase::Active
-        }
-        _ => depends_on
-            .iter()
-            .filter(|it| !takes_turns_with(it))
-            .find(|it| !is_met(view, it, service.options().setup().optional.contains(&it.service)))
-            .cloned()
-            .map_or(Phase::Active, Phase::Waiting),
-    }
+    let direct = service
+        .options()
+        .depends_on
+        .iter()
+        .filter(|it| !takes_turns_with(it))
+        .find(|it| !is_met(view, it, service.options().setup().optional.contains(&it.service)));
+    direct.cloned().or_else(|| jobs::unfinished(view, service))
 }
 
 fn worked_before_update(view: &MapView, service: ServiceId) -> bool {
@@ -121,8 +147,9 @@ fn worked_before_update(view: &MapView, service: ServiceId) -> bool {
 /// The definition that is to run in place of a service whose update waits, if one is.
 pub fn fallback(view: &MapView, service: &ServiceSpec) -> Option<ServiceSpec> {
     let (of, before) = view.progress(&service.id)?.spec.fallback.as_ref()?;
-    let waits =
-        *of == revision_in(view, service) && matches!(phase(view, service), Phase::Waiting(_));
+    let waits = *of == revision_in(view, service)
+        && is_scheduled(before) == is_scheduled(service)
+        && awaited(view, service).is_some();
     let (name, stopped, instances) = (service.name.clone(), service.stopped, service.instances);
     waits.then(|| ServiceSpec { name, stopped, instances, ..(**before).clone() })
 }
@@ -139,10 +166,12 @@ pub fn before_update(
     new: &ServiceSpec,
 ) -> Option<ServiceProgress> {
     let old = effective(view, old);
-    let applies = same_data(&old, new)
-        && !new.options().depends_on.is_empty()
-        && !old.options().job
-        && phase(view, &old) == Phase::Active;
+    let runs = if is_scheduled(&old) {
+        awaited(view, &old).is_none()
+    } else {
+        !old.options().job && phase(view, &old) == Phase::Active
+    };
+    let applies = runs && same_data(&old, new) && !new.options().depends_on.is_empty();
     applies.then(|| ServiceProgress {
         fallback: Some((revision(new), Box::new(old))),
         ..ServiceProgress::new(new.id)

@@ -7,6 +7,7 @@ use flocker_model::ServiceSpec;
 use flocker_placement::instances::number_of;
 use flocker_plan::model;
 
+use crate::held_secrets;
 use crate::view::memoized_for;
 
 /// This agent's.
@@ -51,8 +52,8 @@ pub fn revision(view: &MapView, service: &ServiceSpec) -> u64 {
     }
     let mut hasher = blake3::Hasher::new();
     for wanted in &service.secrets {
-        let Some(secret) = view.secret(&wanted.secret) else { return NONE };
-        hasher.update(blake3::hash(&secret.spec.sealed).as_bytes());
+        let Some(sealed) = held_secrets::sealed(view, service, &wanted.secret) else { return NONE };
+        hasher.update(blake3::hash(&sealed).as_bytes());
     }
     number_of(&hasher.finalize())
 }

@@ -31,6 +31,9 @@ fn keys_and_values_keep_their_stored_form() {
     let key = (service, (7, "token".parse().unwrap()));
     check(SECRET.set(&key, &vec![0, 255]), &format!("secret/{service}/7/token"), &[0, 255]);
     assert_eq!(SECRET.key_of(&SECRET.path(&key)), Some(key));
+    let held = flocker_records::annotations::HELD_SECRET
+        .set(&(service, "token".parse().unwrap()), &(7, vec![255]));
+    check(held, &format!("held-secret/{service}/token"), &[7, 1, 255]);
     let handover = (Epoch::ZERO, node);
     let bytes = postcard::to_stdvec(&handover).unwrap();
     check(HANDOVER.set(&(volume, node), &handover), &format!("handover/{volume}/{node}"), &bytes);

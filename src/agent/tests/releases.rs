@@ -1,5 +1,6 @@
 //! Deployments, releases and restore points, on whole agents.
 
+mod behind_jobs;
 mod dependants;
 mod isolation;
 mod node_checks;

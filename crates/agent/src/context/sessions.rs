@@ -11,6 +11,7 @@ use flocker_gossip::model::{ContainerOptions, ServiceSpec};
 use flocker_manifest::SecretValue;
 use flocker_plan::model::Decode as _;
 use flocker_proxy::SessionPolicy;
+use flocker_records::held_secrets;
 use futures_util::future::BoxFuture;
 use zeroize::Zeroizing;
 
@@ -128,7 +129,7 @@ fn read_source(cx: &Context, spec: &ServiceSpec, source: Source<'_>) -> Option<Z
         Source::File(path) => {
             let name = &spec.secrets.iter().find(|secret| secret.target == path)?.secret;
             let key = cx.certificate.sealing_key().ok()?;
-            let mut value = key.open(name, &view.secret(name)?.spec.sealed).ok()?;
+            let mut value = key.open(name, &held_secrets::sealed(&view, spec, name)?).ok()?;
             // The images read the file with a shell, which drops them too.
             while value.pop_if(|last| *last == b'\n').is_some() {}
             Some(value)

@@ -5,7 +5,9 @@ use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 use flocker_placement::instances::{Site, shares};
 use flocker_plan::model::Decode as _;
-use flocker_records::lifecycle::{Phase, effective, fallback, is_unhealthy, named, schedule};
+use flocker_records::lifecycle::{
+    Phase, awaited, effective, fallback, is_unhealthy, named, schedule,
+};
 use flocker_records::{docker_stops, local_data, updates};
 
 use crate::context::Context;
@@ -100,6 +102,7 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
             Phase::Exited(0) => {
                 shown.state = ServiceState::Completed;
                 found.extend(schedule_problem(cx, spec));
+                found.extend(waiting_schedule(cx, spec));
             }
             Phase::Exited(code) => {
                 shown.state = ServiceState::Failed;
@@ -156,13 +159,27 @@ fn examine_docker_stops(
     found.push(Finding::warning(id, text).command(format!("flocker service start {name}")));
 }
 
+/// A scheduled job whose definition waits for another job.
+fn waiting_schedule(cx: &Context, service: &ServiceSpec) -> Option<Finding> {
+    let view = cx.map_view();
+    let dependency = awaited(&view, service)?;
+    let cause = obstacle(cx, &dependency);
+    let which = cause.map(|why| format!(", which {why}")).unwrap_or_default();
+    let subject = if fallback(&view, service).is_some() { "the update of job" } else { "job" };
+    let text = format!("{subject} {} {}{which}", service.name, waits_for(&dependency));
+    let waiting = Finding::warning(Kind::UpdateStalled.of_service(&service.name), text);
+    Some(Finding { is_transient: cause.is_none(), ..waiting })
+}
+
 /// A scheduled job whose last finished run has failed, or that is overdue.
 fn schedule_problem(cx: &Context, service: &ServiceSpec) -> Option<Finding> {
     let (name, now) = (&service.name, cx.clock.wall());
-    let job = schedule::job(&cx.map_view(), service, now)?;
+    let view = cx.map_view();
+    let job = schedule::job(&view, service, now)?;
+    let can_run = awaited(&view, &effective(&view, service)).is_none();
     let warning = |text| Finding::warning(Kind::JobFailing.of_service(name), text);
     let found = match job.runs.iter().find(|run| run.has_ended()) {
-        _ if job.next.is_some_and(|next| next + schedule::CATCH_UP < now) => {
+        _ if can_run && job.next.is_some_and(|next| next + schedule::CATCH_UP < now) => {
             warning(format!("job {name} is behind its schedule"))
         }
         Some(run) if run.exit_code != Some(0) => {

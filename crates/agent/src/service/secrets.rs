@@ -5,6 +5,7 @@ use flocker_engine::SecretFile;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_gossip::sealing::SealError;
+use flocker_records::held_secrets;
 
 use crate::context::Context;
 
@@ -20,10 +21,10 @@ pub fn files(
     let key = cx.certificate.sealing_key()?;
     let file = |wanted: &flocker_gossip::model::SecretUse| {
         let name = &wanted.secret;
-        let secret = view.secret(name).ok_or_else(|| {
+        let sealed = held_secrets::sealed(view, service, name).ok_or_else(|| {
             format!("there is no secret {name}: set it with 'flocker secret set {name}'")
         })?;
-        let value = key.open(name, &secret.spec.sealed).map_err(|error| match error {
+        let value = key.open(name, &sealed).map_err(|error| match error {
             SealError::OtherKey => format!("cannot read secret {name}: {error}, see --secrets-key"),
             error => format!("cannot read secret {name}: {error}; set it again"),
         })?;

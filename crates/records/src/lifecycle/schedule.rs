@@ -127,6 +127,7 @@ impl History {
 
 /// What is shown of a service that has a schedule.
 pub fn job(view: &MapView, service: &ServiceSpec, now: WallTime) -> Option<Job> {
+    let service = &super::effective(view, service);
     let schedule = service.options().policy().schedule?;
     let mut history = History::of(view, service.id);
     if history.schedule != of(view, service) {

@@ -18,7 +18,7 @@ use flocker_plan::model::Decode as _;
 use flocker_protocol::definition_size::{check_service_size, check_size};
 use flocker_records::annotations::SECRET_GENERATION;
 use flocker_records::view::{is_from_file, sites_of};
-use flocker_records::{lifecycle, projects, updates};
+use flocker_records::{held_secrets, lifecycle, projects, updates};
 use flocker_routes_core::sites::Sites;
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,11 @@ impl Secret {
     pub fn of(view: &MapView, secret: &SecretSpec) -> Self {
         let generation = SECRET_GENERATION.readable(view, &secret.name);
         Self { sealed: BASE64.encode(&secret.sealed), generation }
+    }
+
+    /// The same secret with another sealed value.
+    pub(crate) fn with_value(&self, sealed: &[u8]) -> Self {
+        Self { sealed: BASE64.encode(sealed), generation: self.generation }
     }
 
     /// Whether an operator has set or removed the secret since. The value may have leaked, and never returns.
@@ -194,6 +199,32 @@ impl Definitions {
             if own.volumes.get(key).is_none_or(|known| known == name && is_regrouped) {
                 own.volumes.insert(key.clone(), name.clone());
                 own.volume_details.extend(details.map(|details| (key.clone(), details.clone())));
+            }
+        }
+    }
+
+    /// Gives a new revision to each service of which only a secret changes, if it may depend on a job. It then
+    /// waits for that job as any update does.
+    pub fn restart_secret_readers(&mut self, view: &MapView) {
+        let runs_once =
+            |spec: &ServiceSpec| spec.options().job && !spec.options().is_one_off_only();
+        if !self.specs().any(runs_once) {
+            return;
+        }
+        for Service { spec, .. } in self.services.values_mut() {
+            let Some(listed) = view.service(&spec.id) else { continue };
+            let running = lifecycle::effective(view, listed);
+            let gets_other_value = spec.secrets.iter().any(|used| {
+                let present = held_secrets::sealed(view, &running, &used.secret);
+                let both = self.secrets.get(&used.secret).zip(present);
+                both.is_some_and(|(wanted, present)| *wanted != wanted.with_value(&present))
+            });
+            if gets_other_value
+                && !spec.options().depends_on.is_empty()
+                && !runs_once(spec)
+                && lifecycle::revision(spec) == lifecycle::revision(&running)
+            {
+                spec.restarts = spec.restarts.wrapping_add(1);
             }
         }
     }

@@ -180,10 +180,14 @@ impl Release {
 
     /// Makes it succeed only those releases of other nodes that its plan [knew](known). One that has arrived since
     /// is then its rival, and the passes undo it.
-    pub fn set_planned_with(&mut self, known: &[ReleaseId]) {
+    pub fn set_planned_with(&mut self, view: &MapView, project: &Name, known: &[ReleaseId]) {
         let author = self.id.node;
         self.seen.retain(|id| id.node == author);
         self.seen.extend(known.iter().filter(|id| id.node != author));
+        let mut earlier = whole(view, project);
+        earlier.retain(|release| self.succeeds(release.id));
+        self.parent = earlier.first().map(|parent| parent.id);
+        self.lost = rivals(&earlier).map(|rival| rival.id).collect();
     }
 
     /// The changes that store it with an encoded body, in place of an expired release.

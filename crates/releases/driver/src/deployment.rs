@@ -14,6 +14,7 @@ use flocker_gossip::map::{Amendment, Edit};
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::{self, Existing};
+use flocker_records::annotations::HELD_SECRET;
 use flocker_records::route_changes::{Authority, RouteChange};
 use flocker_records::saved_secrets;
 use flocker_routes::route_rules;
@@ -145,7 +146,8 @@ async fn forget_traces(cx: &Context, service: ServiceId) -> Result<(), ApiError>
     let routes = view.dangling_routes().filter(|route| route.service == service);
     let mut edits: Vec<_> = routes.map(|route| Edit::DeleteRoute(route.key.clone())).collect();
     edits.extend(view.progress(&service).map(|_| Edit::DeleteProgress(service)));
-    let saved: Vec<_> = saved_secrets::of(&view, service).map(|saved| saved.removal()).collect();
+    let mut saved = HELD_SECRET.remove_under(&view, &service);
+    saved.extend(saved_secrets::of(&view, service).map(|saved| saved.removal()));
     if !edits.is_empty() || !saved.is_empty() {
         cx.map.edit_annotated(&edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;
     }

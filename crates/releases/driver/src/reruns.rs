@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use flocker_agent::context::Context;
+use flocker_agent::context::error::of_map;
 use flocker_agent::service::docker_stops;
 use flocker_agent::volume::pending_edits;
 use flocker_api::{ApiError, ChangeKind, ChangedRecord, DeployReply, ErrorCode};
@@ -10,6 +11,7 @@ use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
 use flocker_records::docker_stops::is_marked;
+use flocker_records::held_secrets;
 use flocker_records::lifecycle::{Phase, before_update};
 
 /// Records that a service runs as it is until its update has met its dependencies. `view` is the map
@@ -25,6 +27,22 @@ pub(crate) fn keep_running(cx: &Context, view: &MapView, new: &ServiceSpec) {
             "the service cannot be restarted while its update is pending"
         );
     }
+}
+
+/// Lets the restart of a service without a volume begin at once. If an update waits, the previous definition restarts.
+pub(crate) fn allow_restart(cx: &Context, new: &ServiceSpec) -> Result<(), ApiError> {
+    let view = cx.map_view();
+    let record = view.service(&new.id).and_then(|old| before_update(&view, &old.spec, new));
+    let Some(mut record) = record else { return Ok(()) };
+    let mut secrets = Vec::new();
+    if let Some((_, running)) = &mut record.fallback {
+        let restarts = running.restarts.wrapping_add(1);
+        let restarted = ServiceSpec { restarts, ..(**running).clone() };
+        secrets = held_secrets::for_restart(&view, running, &restarted);
+        **running = restarted;
+    }
+    let edits = [Edit::PutProgress(Box::new(record))];
+    cx.map.edit_annotated(&edits, &secrets).map_err(|error| of_map(&error))
 }
 
 /// Runs a service that has exited, or was stopped through Docker, once more.

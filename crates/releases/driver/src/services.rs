@@ -22,7 +22,7 @@ use flocker_gossip::map::{Amendment, MapView};
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::MAX_INSTANCES;
 use flocker_records::docker_stops::is_marked;
-use flocker_records::lifecycle::Phase;
+use flocker_records::lifecycle::{Phase, fallback};
 use flocker_releases_core::spec_diff::{Line, of_service};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -124,7 +124,14 @@ pub async fn restart(
             text: format!("service {name} was run again"),
         });
     }
+    let waits = fallback(&cx.map_view(), &spec).is_some();
     let (wanted, master) = begin_restart(cx, spec.clone()).await?;
+    if waits {
+        let text = format!(
+            "service {name} is restarting with its previous definition, as its update waits"
+        );
+        return Ok(ServiceChanged { services: vec![name.clone()], text });
+    }
     let text = match master {
         Some(node) => format!("service {name} was restarted on {}", cx.name_of(node)),
         None => format!("all instances of {name} were restarted"),
@@ -176,7 +183,7 @@ pub async fn begin_restart(
 ) -> Result<(ServiceSpec, Option<StoreId>), ApiError> {
     let Some(volume) = spec.volume_id() else {
         let wanted = ServiceSpec { restarts: spec.restarts.wrapping_add(1), ..spec };
-        reruns::keep_running(cx, &cx.map_view(), &wanted);
+        reruns::allow_restart(cx, &wanted)?;
         amend(cx, &wanted).await?;
         return Ok((wanted, None));
     };

@@ -15,7 +15,7 @@ use flocker_gossip::map::Edit;
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
 use flocker_protocol::control::Change;
-use flocker_records::lifecycle::{Phase, without_waiting};
+use flocker_records::lifecycle::{Phase, awaited, without_waiting};
 use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::project_removal;
 use flocker_releases::deployment::waiting::Awaited;
@@ -70,7 +70,7 @@ pub(crate) async fn run(
 async fn apply(cx: &Arc<Context>, spec: ServiceSpec, change: Change) -> Result<(), ApiError> {
     let phase = cx.phase(&spec);
     if change == Change::SkipDependencies {
-        let record = matches!(phase, Phase::Waiting(_)).then(|| without_waiting(&spec));
+        let record = awaited(&cx.map_view(), &spec).map(|_| without_waiting(&spec));
         return secrets::write(cx, Vec::from_iter(record.map(Box::new).map(Edit::PutProgress)));
     }
     let started = services::mark_stopped(cx, &spec.name, false).await?;

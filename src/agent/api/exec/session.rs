@@ -18,6 +18,7 @@ use flocker_model::exec::{CopyEnd, Input, LogQuery, Output};
 use flocker_protocol::reply::Reply;
 use flocker_protocol::run::Process;
 use flocker_protocol::session::{Action, Request, broken};
+use flocker_records::lifecycle::effective;
 use flocker_releases::context::ReleaseContext;
 use flocker_releases::deployment::projects::Origin;
 use flocker_releases::deployment::{registry_logins, run_definition};
@@ -130,7 +131,7 @@ pub(crate) async fn handle(
             if hops == 0 && matches!(action, Action::Run { .. }) {
                 admission::service(cx, &service).await?;
             }
-            let spec = find_service(cx, &service)?;
+            let spec = effective(&cx.map_view(), &find_service(cx, &service)?);
             let node =
                 locate(cx, &spec, (container.as_ref().map(|one| &one.0), hops), &action).await?;
             if node == cx.me {

@@ -188,6 +188,24 @@ async fn a_token_gains_nothing_from_what_an_administrator_has_deployed() {
 }
 
 #[tokio::test]
+async fn a_token_does_not_enter_a_privileged_definition_that_runs_behind_a_job() {
+    let world = World::start(1).await;
+    let deploy = async |keys: &str| {
+        let waits = "depends_on: {job: {condition: service_completed_successfully}}";
+        let file = SHOP
+            .replace("image: app,", &format!("image: app, {waits}, {keys}"))
+            .replace("services:", "services:\n  job: {image: app}");
+        world.cluster.try_up_as("shop", &file, |_| {}).await.unwrap();
+    };
+    deploy("privileged: true,").await;
+    let (node, job) = world.cluster.running("shop-job").await;
+    node.engine.exit(job.service, 0);
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    deploy("").await;
+    assert!(refusal(world.exec("shop-db").await).message.contains("privileged (as it runs)"));
+}
+
+#[tokio::test]
 async fn revoking_a_token_ends_what_it_has_attached() {
     let world = World::start(2).await;
     let follow = LogQuery { follow: true, ..LogQuery::default() };

@@ -11,10 +11,11 @@ use flocker_api::ApiError;
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, ServiceId, StoreId, WallTime};
 use flocker_gossip::control::Kind;
-use flocker_gossip::map::{Annotation, MapView};
-use flocker_gossip::model::{Availability, ServiceSpec};
+use flocker_gossip::map::{Annotation, Edit, MapView};
+use flocker_gossip::model::{Availability, ServiceProgress, ServiceSpec};
 use flocker_plan::model::Decode as _;
 use flocker_records::annotations::SCHEDULE;
+use flocker_records::lifecycle;
 use flocker_records::lifecycle::schedule::{self, History, Step, Version};
 use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use futures_util::future::join_all;
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Slot, TICK, failed, writable};
 use crate::context::Context;
+use crate::context::barrier::catch_up;
 use crate::context::capabilities::{Capability, lacks};
 use crate::context::placement::availability;
 use crate::rpc::{self, AddedRequest};
@@ -55,9 +57,13 @@ pub(super) async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Re
             }
         }
         retries.retain(|_, at| cx.now() < *at);
-        for service in cx.map_view().services().filter(|it| it.spec.options().is_one_off_only()) {
+        if let Err(error) = Box::pin(record_starts(&cx)).await {
+            tracing::debug!(%error, "cannot record that a scheduled job has met its dependencies");
+        }
+        let view = cx.map_view();
+        for service in view.services().filter(|it| it.spec.options().is_one_off_only()) {
             if !retries.contains_key(&service.spec.id)
-                && let Some((slot, history, step)) = due(&cx, &service.spec)
+                && let Some((slot, history, step)) = due(&cx, &lifecycle::effective(&view, service))
             {
                 tasks.spawn_boxed(
                     async move { (slot.service.id, execute(&slot, history, step).await) },
@@ -74,6 +80,34 @@ fn has_jobs(view: &MapView, me: StoreId) -> bool {
         || SCHEDULE.keys(view).any(|(_, node)| node == me)
 }
 
+/// Records each definition whose jobs have succeeded, so that a later run of those does not take it back.
+async fn record_starts(cx: &Context) -> Result<(), ApiError> {
+    if starts(cx).is_empty() {
+        return Ok(());
+    }
+    // The map may have a new definition before it has that of its job.
+    catch_up(cx).await;
+    let edits = starts(cx);
+    let map = cx.map.clone();
+    spawn_blocking(move || map.edit_annotated(&edits, &[])).await.map_err(failed)?.map_err(failed)
+}
+
+fn starts(cx: &Context) -> Vec<Edit> {
+    let view = cx.map_view();
+    let own = view.services().map(|listed| &listed.spec).filter(|service| {
+        !service.options().depends_on.is_empty()
+            && lifecycle::is_scheduled(service)
+            && service.volume_id().is_some_and(|volume| writable(cx, volume).is_some())
+    });
+    let record = |service: &ServiceSpec| {
+        let started = Some(lifecycle::revision(service));
+        let is_due = lifecycle::progress(&view, service.id).started != started
+            && lifecycle::awaited(&view, service).is_none();
+        is_due.then(|| ServiceProgress { started, ..ServiceProgress::new(service.id) })
+    };
+    own.filter_map(record).map(Box::new).map(Edit::PutProgress).collect()
+}
+
 fn due(cx: &Arc<Context>, service: &ServiceSpec) -> Option<(Slot, History, Step)> {
     let (view, volume) = (cx.map_view(), service.volume_id()?);
     writable(cx, volume).filter(|_| History::is_readable(&view, service.id))?;
@@ -87,7 +121,9 @@ fn due(cx: &Arc<Context>, service: &ServiceSpec) -> Option<(Slot, History, Step)
         gate::permit(cx, Intent::Restart, volume, |_| false)
             .is_err_and(|obstacle| obstacle.is_work())
     };
-    if matches!(step, Step::Run(_)) && is_change_waiting() {
+    // It also stays due while a job must succeed first, and no previous definition can run.
+    let awaits_job = || lifecycle::awaited(&view, service).is_some();
+    if matches!(step, Step::Run(_)) && (awaits_job() || is_change_waiting()) {
         return None;
     }
     let what = format!("a run of the job {}", service.name);

@@ -32,7 +32,7 @@ use flocker_releases_core::{
     Body, Cause, Release, ReleaseId, Undo, held, known, origins, passes, restore_points, summary,
 };
 
-use super::{converge, projects};
+use super::{converge, projects, secret_updates};
 use crate::context::ReleaseContext;
 use crate::restore_point;
 
@@ -100,6 +100,9 @@ impl Draft {
         if op.kind() == Kind::Edit && self.changes_only_on_demand() {
             Box::pin(self.apply_unrecorded(cx, op)).await?;
         } else if self.is_change(&view) {
+            if secret_updates::can_hold(cx) {
+                self.wanted.restart_secret_readers(&view);
+            }
             let mut body = self.body(&view);
             body.encode()?;
             committed.warnings.extend(self.superseded(&view).iter().map(|(key, service)| {
@@ -385,7 +388,7 @@ impl Draft {
         let view = cx.map_view();
         let now = cx.clock.wall();
         let mut release = Release::next(&view, project, cx.me, self.cause, op.by(), now);
-        release.set_planned_with(&self.known);
+        release.set_planned_with(&view, project, &self.known);
         let still_held = self.held_after(&view);
         release.undo = Undo {
             release: flocker_releases_core::running(&view, project),

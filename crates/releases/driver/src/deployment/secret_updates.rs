@@ -13,12 +13,17 @@ use flocker_gossip::map::{Annotation, Edit};
 use flocker_gossip::model::{SecretSpec, ServiceSpec};
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::project::unit;
-use flocker_records::{saved_secrets, updates};
+use flocker_records::{held_secrets, saved_secrets, updates};
 
 /// New values of secrets, with what a rollback of their readers needs.
 pub struct SecretUpdate {
     edits: Vec<Edit>,
     annotations: Vec<Annotation>,
+}
+
+/// Whether a previous definition can keep its values. All nodes must agree on which of its instances are current.
+pub(super) fn can_hold(cx: &Context) -> bool {
+    capabilities::require(cx, Capability::Keeping).is_ok()
 }
 
 /// The update for a deployment, whose `changed` services get new definitions.
@@ -46,6 +51,8 @@ pub async fn prepare(
     let reads = |service: &ServiceSpec, secret: &SecretSpec| {
         service.secrets.iter().any(|used| used.secret == secret.name)
     };
+    let holders = if can_hold(cx) { services.as_slice() } else { &[] };
+    let mut annotations = held_secrets::for_update(&cx.map_view(), &secrets, holders);
     let is_supported = capabilities::require(cx, Capability::SecretRollback).is_ok();
     services.retain(|(old, _)| {
         is_supported && !old.options().job && secrets.iter().any(|secret| reads(old, secret))
@@ -57,8 +64,7 @@ pub async fn prepare(
             .first()
             .is_some_and(|oldest| saved.revision < oldest.number)
     };
-    let mut annotations: Vec<_> =
-        saved_secrets::all(&view).filter(is_stale).map(|saved| saved.removal()).collect();
+    annotations.extend(saved_secrets::all(&view).filter(is_stale).map(|saved| saved.removal()));
     for (old, new) in services {
         let number = updates::fallback_number(&view, old);
         let changing = secrets.iter().filter(|secret| reads(old, secret));

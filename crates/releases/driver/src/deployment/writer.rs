@@ -104,7 +104,9 @@ impl<'a> Writer<'a> {
         let mut waiting = BTreeSet::new();
         for new in services {
             let listed = view.service(&new.id);
-            if listed.is_some_and(|listed| listed.written() == *new) {
+            // An unchanged service passes the wait on to those that depend on it.
+            let is_behind = self.mode != Mode::Standalone && depends_on_any(new, &waiting);
+            if !is_behind && listed.is_some_and(|listed| listed.written() == *new) {
                 continue;
             }
             if let Some(why) = self.obstacle(new, &waiting) {
@@ -166,7 +168,7 @@ impl<'a> Writer<'a> {
             Some(volume) => volume.policy.trash.is_some(),
             None => view.is_volume_deleted(&id) || self.is_postponed(id),
         };
-        if new.options().depends_on.iter().any(|other| waiting.contains(&other.service)) {
+        if depends_on_any(new, waiting) {
             // It would take the result of an earlier migration for that of its own.
             Some("a service that it depends on is waiting")
         } else if new.volume_id().is_some_and(is_unusable) {
@@ -254,6 +256,10 @@ impl<'a> Writer<'a> {
     fn is_postponed(&self, volume: VolumeId) -> bool {
         self.left.as_ref().is_some_and(|left| left.volumes.contains(&volume))
     }
+}
+
+fn depends_on_any(service: &ServiceSpec, names: &BTreeSet<&Name>) -> bool {
+    service.options().depends_on.iter().any(|other| names.contains(&other.service))
 }
 
 /// The record that keeps every other definition of a service from running on its replaced data.
