@@ -120,6 +120,14 @@ impl RolledBack {
     pub fn text(&self) -> String {
         let mut text =
             format!("project {} was rolled back to release {}", self.project, self.release);
+        let mut others: Vec<u32> = self.services.values().copied().collect();
+        others.retain(|release| *release != self.release);
+        others.sort_unstable();
+        others.dedup();
+        if !others.is_empty() {
+            let others = Vec::from_iter(others.iter().map(|number| format!("release {number}")));
+            text = format!("{text} (as it ran, with parts of {})", others.join(" and "));
+        }
         text.extend(self.point.as_ref().map(|name| format!(" with the data of {name}")));
         if self.kept.is_some() {
             let undo = Rollback { point: self.kept.clone(), ..self.request() };

@@ -12,6 +12,7 @@ use flocker_base::sync::locked;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ContainerOptions, ServiceSpec, VolumeSpec};
 use flocker_manifest::Deployment;
+use flocker_manifest::log_directory::LogDirectory;
 use flocker_plan::model::Decode as _;
 use flocker_replicate::BackendError;
 use flocker_tasks::spawn_blocking;
@@ -50,6 +51,38 @@ pub(crate) fn of_service(service: &ServiceSpec) -> Option<PathBuf> {
     path_in_volume(service.options(), plain_mount(service))
 }
 
+/// Gives an earlier definition the log directory that its volume has under these users.
+pub fn inherit(service: &mut ServiceSpec, users: &[ServiceSpec]) {
+    let path = users.iter().filter_map(of_service).min();
+    if of_service(service) == path {
+        return;
+    }
+    let label = path.and_then(|path| label_for(service, &path));
+    if let Some(options) = service.engine.options_mut() {
+        options.set_label(LogDirectory::LABEL, label);
+    }
+}
+
+/// The label for a path in a service's volume, if the service may have one and can write there.
+fn label_for(service: &ServiceSpec, path: &Path) -> Option<String> {
+    let options = service.options();
+    if may_replace_data(options) {
+        return None;
+    }
+    let is_writable = |target: &str| {
+        options.mounts.iter().all(|mount| mount.target != target || !mount.read_only)
+    };
+    mounts(options, plain_mount(service)).find_map(|(target, source)| {
+        let below = path.strip_prefix(source).ok()?.to_str()?;
+        (is_writable(target) && !below.is_empty())
+            .then(|| serde_json::json!({"mount": target, "path": below}).to_string())
+    })
+}
+
+fn may_replace_data(options: &ContainerOptions) -> bool {
+    options.ensemble().is_some() && options.fixed_primary() != Some(true)
+}
+
 /// The directory that is to be split off now. A volume whose services are stopped is whole in the pool.
 pub(crate) fn wanted(view: &MapView, volume: VolumeId) -> Option<PathBuf> {
     let services = view.services_with(volume).filter(|service| !service.stopped);
@@ -66,7 +99,7 @@ pub fn check(cx: &Context, deployment: &Deployment) -> Result<(), ApiError> {
         let options = service.engine.options();
         let Some(path) = path_in_volume(options, &service.volume_path) else { continue };
         capabilities::require(cx, Capability::LogDirectory)?;
-        let why = if options.ensemble().is_some() && options.fixed_primary() != Some(true) {
+        let why = if may_replace_data(options) {
             "as a member, it may have to replace its data directory"
         } else if plain.contains(&service.volume) {
             "its volume is in a group with 'storage: dir'"

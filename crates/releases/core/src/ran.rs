@@ -12,10 +12,10 @@ use flocker_model::{Condition, Dependency, SecretName, ServiceSpec};
 use flocker_plan::deploy::project::unit;
 use flocker_plan::model::inherit_route_rules;
 use flocker_records::lifecycle::{self, Phase};
-use flocker_records::{groups, updates};
+use flocker_records::{groups, held_secrets, updates};
 use serde::{Deserialize, Serialize};
 
-use crate::definitions::{Definitions, Service};
+use crate::definitions::{Definitions, Service, essence, owns};
 use crate::{Body, Cause, ReleaseId, current, has_lost, held, newest_except, whole};
 
 /// A definition that was restarted so often without starting once counts as never started.
@@ -63,10 +63,14 @@ impl Ran {
         }
         let released = body(view, project, release.id)?;
         let found = Definitions::read(view, project);
+        let all = whole(view, project);
+        let mut ids = Vec::from_iter(all.iter().map(|release| release.id));
+        ids.sort_by_key(|id| has_lost(&all, *id));
         let source = |has_it: &dyn Fn(&Definitions) -> bool| {
-            let mut all = whole(view, project).into_iter().map(|release| release.id);
-            all.find(|id| body(view, project, *id).is_some_and(|own| has_it(&own.definitions)))
+            let mut ids = ids.iter().copied();
+            ids.find(|id| body(view, project, *id).is_some_and(|own| has_it(&own.definitions)))
         };
+        let mut running = Vec::new();
         let mut ran = Self::as_released(release.id);
         ran.services.extend(released.definitions.regular_specs().map(|it| (it.name.clone(), None)));
         for service in found.regular_specs() {
@@ -82,18 +86,51 @@ impl Ran {
                 None => drop(ran.services.remove(name)),
             }
             ran.never_ready.extend(was_never_ready(view, project, service).then(|| name.clone()));
+            running.push(actual);
         }
-        for (name, secret) in &found.secrets {
-            let id = source(&|definitions| definitions.secrets.get(name) == Some(secret));
+        for (name, present) in &found.secrets {
+            let kept = running.iter().find_map(|service| held_secrets::held(view, service, name));
+            let secret = kept.map_or_else(|| present.clone(), |value| present.with_value(&value));
+            let id = source(&|definitions| definitions.secrets.get(name) == Some(&secret));
             ran.secrets.extend(id.filter(|id| *id != release.id).map(|id| (name.clone(), id)));
         }
         Some(ran)
     }
 
+    fn ids(&self) -> impl Iterator<Item = ReleaseId> {
+        let others = self.services.values().flatten().chain(self.secrets.values());
+        others.chain([&self.release]).copied()
+    }
+
     /// The numbers of the releases that must be kept for it.
     pub(crate) fn releases(&self) -> impl Iterator<Item = u32> {
-        let others = self.services.values().flatten().chain(self.secrets.values());
-        others.chain([&self.release]).map(|id| id.number)
+        self.ids().map(|id| id.number)
+    }
+
+    /// The number of a release that it has a part of, and that has lost to a rival.
+    pub fn lost_release(&self, view: &MapView, project: &Name) -> Option<u32> {
+        let all = whole(view, project);
+        self.ids().find(|id| has_lost(&all, *id)).map(|id| id.number)
+    }
+
+    /// The newest release up to this one that has not lost, as a whole.
+    pub fn survivor(&self, view: &MapView, project: &Name) -> Option<Self> {
+        let all = whole(view, project);
+        let found = all.iter().find(|release| {
+            release.id.number <= self.release.number
+                && release.cause != Cause::Down
+                && !has_lost(&all, release.id)
+        });
+        found.map(|release| Self::as_released(release.id))
+    }
+
+    /// Whether both have the same services with the same definitions.
+    pub fn has_code_of(&self, other: &Self, view: &MapView, project: &Name) -> bool {
+        let code = |ran: &Self| {
+            let definitions = ran.definitions(view, project).ok()?;
+            Some(Vec::from_iter(definitions.regular_specs().map(essence)))
+        };
+        code(self).is_some_and(|own| Some(own) == code(other))
     }
 
     /// The number of the release that has a service's definition.
@@ -172,6 +209,9 @@ fn is_same(view: &MapView, released: &ServiceSpec, actual: &ServiceSpec) -> bool
 /// The definition by which a project's service runs, or has last run. `None` for a new one that has not got
 /// past a job.
 pub fn definition(view: &MapView, project: &Name, service: &ServiceSpec) -> Option<ServiceSpec> {
+    if awaits_only_start(view, project) {
+        return Some(service.clone());
+    }
     if let Some(previous) = lifecycle::fallback(view, service) {
         return Some(previous);
     }
@@ -194,6 +234,35 @@ pub fn definition(view: &MapView, project: &Name, service: &ServiceSpec) -> Opti
     )
 }
 
+/// Whether a project lacks parts of its release only because they are stopped. It then counts as having the whole
+/// release: their earlier definitions have never run together with the rest of it.
+fn awaits_only_start(view: &MapView, project: &Name) -> bool {
+    #[derive(PartialEq, Eq, Hash)]
+    struct AwaitsOnlyStart(Name);
+
+    view.memoized(AwaitsOnlyStart(project.clone()), || {
+        let Some(record) = view.project(project) else { return false };
+        let mut behind = Vec::from_iter(view.services().map(|listed| &listed.spec));
+        behind.retain(|service| {
+            owns(&record.spec, service)
+                && (lifecycle::fallback(view, service).is_some()
+                    || !has_taken_effect(view, service))
+        });
+        behind.iter().any(|service| service.stopped)
+            && behind.iter().all(|service| is_untried(view, service))
+    })
+}
+
+/// Whether nothing of a service runs, and its new definition has neither started nor failed.
+fn is_untried(view: &MapView, service: &ServiceSpec) -> bool {
+    let is_idle = service.stopped
+        || (lifecycle::awaited(view, service).is_some()
+            && lifecycle::fallback(view, service).is_none());
+    is_idle
+        && lifecycle::progress(view, service.id).started != Some(lifecycle::revision(service))
+        && updates::pending(view, service).is_none_or(|update| update.failure.is_none())
+}
+
 /// What ran before the current release, unless that has replaced the data too.
 fn before(view: &MapView, project: &Name) -> Option<Definitions> {
     let release = current(view, project)?;
@@ -212,7 +281,7 @@ fn has_taken_effect(view: &MapView, service: &ServiceSpec) -> bool {
     if is_unfinished_job(view, service) {
         return known.exited.is_some_and(|(exited, code)| code == 0 && is_run_of(service, exited));
     }
-    let waits = matches!(lifecycle::phase(view, service), Phase::Waiting(_));
+    let waits = lifecycle::awaited(view, service).is_some();
     // Its volume gets that snapshot just before the new definition starts.
     let is_due = updates::is_snapshot_due(view, service);
     !is_paused
@@ -256,7 +325,7 @@ fn is_held_by_job(view: &MapView, service: &ServiceSpec, seen: &mut BTreeSet<Nam
     if is_unfinished_job(view, service) {
         return true;
     }
-    let Phase::Waiting(dependency) = lifecycle::phase(view, service) else { return false };
+    let Some(dependency) = lifecycle::awaited(view, service) else { return false };
     let mut awaited = lifecycle::named(view, &dependency.service).into_iter();
     seen.insert(service.name.clone()) && awaited.any(|other| is_held_by_job(view, other, seen))
 }

@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+mod whole;
+
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{
     ApiError, CloneSource, Destination, DownRequest, ErrorCode, MoveRequest, Operations as _,

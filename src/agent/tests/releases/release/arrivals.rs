@@ -8,7 +8,7 @@ use flocker_releases_core::annotations::{RELEASE, RELEASE_HELD, RELEASE_PART};
 use flocker_releases_core::definitions::essence;
 use flocker_releases_core::target::Target;
 
-use super::{file, problem, request, roles, start, until_versions};
+use super::{file, problem, request, roles, roll_back, start, until_versions};
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{Operations as _, ProblemKind};
 
@@ -62,6 +62,19 @@ async fn a_service_that_an_arriving_release_has_added_too_exists_once() {
     let node = deploy_on_both_sides(&cluster, &file("2", &more), &file("3", &more)).await;
     until_versions(node, "db=3 extra=3 web=3").await;
     assert!(problem(node, ProblemKind::ReleaseSuperseded).await.is_some());
+}
+
+#[tokio::test]
+async fn a_rollback_skips_a_release_that_lost_during_a_commit() {
+    for data in [false, true] {
+        let cluster = start(3, &ALL).await;
+        let node = deploy_on_both_sides(&cluster, &file("lost", &ALL), &file("3", &ALL)).await;
+        until_versions(node, "db=3 web=3").await;
+        cluster.settle().await;
+        let done = roll_back(node, |request| request.data = data).await.unwrap();
+        assert_eq!(done.release, 1, "{done:?}");
+        until_versions(node, "db=1 web=1").await;
+    }
 }
 
 #[tokio::test]

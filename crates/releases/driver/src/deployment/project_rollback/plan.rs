@@ -20,6 +20,8 @@ use flocker_releases_core::{Cause, Release};
 use super::super::release::{Draft, RETRY_WINDOW};
 use super::super::replacement::was_running;
 
+mod storage;
+
 pub(super) struct Plan {
     ran: Ran,
     /// The data to return to.
@@ -39,7 +41,7 @@ struct Choice {
 impl Plan {
     pub(super) fn new(view: &MapView, request: &Rollback, now: WallTime) -> Result<Self, ApiError> {
         let project = &request.project;
-        let Choice { number, ran, point } = choose(view, request, now)?;
+        let Choice { mut number, ran, point } = choose(view, request, now)?;
         let mut warnings = Vec::new();
         if ran.is_none() {
             let all = flocker_releases_core::whole(view, project);
@@ -55,8 +57,17 @@ impl Plan {
             }));
         }
         let expired = |number: u32| missing(project, &format!("release {number}"));
-        let ran =
+        let mut ran =
             ran.or_else(|| Ran::of_number(view, project, number)).ok_or_else(|| expired(number))?;
+        if let Some(lost) = ran.lost_release(view, project) {
+            match instead_of_lost(view, request, (&ran, point.as_ref()), lost)? {
+                Some(survivor) => {
+                    number = survivor.release.number;
+                    ran = survivor;
+                }
+                None => warnings.push(format!("this has code of release {lost}, which has lost")),
+            }
+        }
         let mut draft = Box::new(Draft::new(view, project, Cause::Rollback));
         draft.wanted = ran.definitions(view, project).map_err(expired)?;
         if request.data {
@@ -77,6 +88,7 @@ impl Plan {
             ApiError::new(ErrorCode::Usage, format!("cannot return to release {number}: {problem}"))
                 .hint("nothing was changed")
         })?;
+        storage::keep(view, wanted);
         let removed: Vec<_> = present.specs().filter(|old| !wanted.has(old.id)).cloned().collect();
         let others = view.services().map(|listed| &listed.spec);
         check_unlinked(&removed, others.filter(|other| !present.has(other.id)))?;
@@ -151,6 +163,34 @@ fn choose(view: &MapView, request: &Rollback, now: WallTime) -> Result<Choice, A
     };
     // A point without a release is older than the first, which records what ran until then.
     Ok(Choice { number: point.release.unwrap_or(1), ran: point.ran.clone(), point: Some(point) })
+}
+
+/// What takes the place of a target that has a part of a lost release. `None` if the request has named that target.
+fn instead_of_lost(
+    view: &MapView,
+    request: &Rollback,
+    (ran, point): (&Ran, Option<&RestorePoint>),
+    lost: u32,
+) -> Result<Option<Ran>, ApiError> {
+    let project = &request.project;
+    let is_named = request.to.is_some() || request.point.is_some();
+    let survivor = ran.survivor(view, project);
+    let Some(point) = point else {
+        if is_named {
+            return Ok(None);
+        }
+        return survivor.map(Some).ok_or_else(|| missing(project, "earlier release"));
+    };
+    // If the lost release has run, it may have converted the point's data.
+    let survivor = survivor.filter(|survivor| ran.has_code_of(survivor, view, project));
+    if survivor.is_none() && !is_named {
+        let what = format!(
+            "default restore point, as {} is of release {lost}, which has lost",
+            point.name
+        );
+        return Err(missing(project, &what));
+    }
+    Ok(survivor)
 }
 
 /// After a rollback or restore, a rollback with data may be meant to repeat it or to undo it. But soon after a

@@ -1,0 +1,95 @@
+//! A project's rollback gives one release or code that ran together, and leaves the volumes' settings alone.
+
+use flocker_plan::model::Decode as _;
+use flocker_protocol::releases::Rollback;
+use flocker_releases::services::mark_stopped;
+use serde_json::json;
+
+use super::{deploy, file, release, roll_back, start, to, version};
+use crate::agent::wiring::testing::{DUAL_STORAGE, TestCluster, eventually, name};
+use crate::api::{DownRequest, Operations as _};
+use crate::engine::fake::NO_SUCH_PROGRAM;
+
+const ALL: [&str; 2] = ["db:data", "web:"];
+
+async fn set_stopped(cluster: &TestCluster, services: &[&str], is_stopped: bool) {
+    for service in services {
+        mark_stopped(&cluster.nodes[0].cx, &name(service), is_stopped).await.unwrap();
+        let is_done =
+            async || (cluster.instances(service).await.is_empty() == is_stopped).then_some(());
+        eventually("it has stopped or started", is_done).await;
+    }
+}
+
+#[tokio::test]
+async fn after_deployments_to_stopped_services_a_rollback_gives_one_release() {
+    for (stopped, data) in [(&["db", "web"][..], false), (&["db", "web"], true), (&["db"], false)] {
+        let cluster = start(1, &ALL).await;
+        set_stopped(&cluster, stopped, true).await;
+        for next in ["2", "3"] {
+            release(&cluster, &file(next, &ALL)).await;
+        }
+        set_stopped(&cluster, stopped, false).await;
+        cluster.settle().await;
+        let done = roll_back(&cluster.nodes[0], Rollback { data, ..to(None) }).await.unwrap();
+        assert_eq!([version(&cluster, "db"), version(&cluster, "web")], ["2", "2"]);
+        assert!(done.release == 2 && !done.text().contains("parts"), "{done:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_says_that_it_has_parts_of_another_release() {
+    let cluster = start(1, &ALL).await;
+    let mut broken = file("2", &ALL);
+    broken["services"]["db"]["command"] = json!([NO_SUCH_PROGRAM]);
+    release(&cluster, &broken).await;
+    eventually("it is rolled back", async || (version(&cluster, "db") == "1").then_some(())).await;
+    cluster.settle().await;
+    super::take_point(&cluster, "mixed").await.unwrap();
+    deploy(&cluster, "3", &ALL).await;
+    let text = roll_back(&cluster.nodes[0], to(Some("mixed"))).await.unwrap().text();
+    assert!(text.contains("to release 2 (as it ran, with parts of release 1)"), "{text}");
+}
+
+#[tokio::test]
+async fn a_rollback_keeps_the_settings_of_volumes() {
+    let pool = json!({"storage": "pool"});
+    let plain = json!({"storage": "dir", "snapshot-every": "7s"});
+    let with_log = json!({"storage": "pool", "log-directory": "wal"});
+    for (first, second, data, is_down) in [
+        (&pool, &plain, false, false),
+        (&pool, &plain, true, false),
+        (&plain, &pool, false, true),
+        (&pool, &with_log, false, false),
+        (&with_log, &pool, true, false),
+    ] {
+        let cluster = TestCluster::in_regions(&[DUAL_STORAGE]).await;
+        let node = &cluster.nodes[0];
+        for (version, settings) in [("1", first), ("2", second)] {
+            let mut file = file(version, &["db:data"]);
+            file["volumes"]["data"]["x-flocker"] = settings.clone();
+            release(&cluster, &file).await;
+            cluster.settle().await;
+        }
+        let settings = || {
+            let db = node.service("db");
+            let volume = node.volume("data");
+            let is_plain = node.cx.backend.outside_pool(volume.id).is_some();
+            (
+                db.options().setup().plain_directory,
+                db.options().log_directory(),
+                volume.policy,
+                is_plain,
+            )
+        };
+        let before = settings();
+        if is_down {
+            let request = DownRequest { project: name("test"), volumes: false, purge: false };
+            node.api.down(request).await.unwrap();
+        }
+        roll_back(node, Rollback { data, to: Some(1), ..to(None) }).await.unwrap();
+        cluster.settle().await;
+        assert_eq!(version(&cluster, "db"), "1");
+        assert_eq!(settings(), before, "from {second} to {first}");
+    }
+}
