@@ -20,6 +20,7 @@ pub mod stateless;
 pub mod stats;
 pub mod turns;
 pub mod updates;
+pub mod work;
 
 use std::sync::Arc;
 

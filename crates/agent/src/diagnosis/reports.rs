@@ -144,6 +144,7 @@ pub async fn own_findings(cx: &Context) -> Vec<Finding> {
     let crashing = cx.health.crashes.findings(&view, &node, cx.now(), |spec| cx.is_active(spec));
     found.extend(crashing.into_iter().take(MAX_FAILING));
     found.extend(logs.into_iter().take(MAX_FAILING));
+    found.extend(crate::service::work::findings(cx, &view).into_iter().take(MAX_FAILING));
     found
 }
 

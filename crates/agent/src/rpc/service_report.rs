@@ -20,6 +20,9 @@ pub struct ServiceReport {
     /// Why it did not lately, the newest first.
     #[serde(default)]
     pub failures: Vec<ServiceFailure>,
+    /// What an unready instance is doing, as the predicate of a sentence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work: Option<String>,
     /// Release 0.5 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crash_loop: Option<CrashLoop>,

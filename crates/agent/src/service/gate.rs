@@ -52,6 +52,12 @@ pub(super) fn facts(cx: &Context, volume: VolumeId, disrupts: impl Fn(ServiceId)
         })
         .is_some(),
         updating: find(&|it| updates::pending(&view, it).is_some()),
+        starting: find(&|service| {
+            runs(service.id)
+                && cx.services.readiness.healthy_since(service.id).is_none()
+                && !cx.engine.has_been_ready(service.id)
+        }),
+        working: find(&|service| cx.services.runs.working.contains(service.id)),
         running_member: member
             .filter(|it| runs(it.id) && disrupts(it.id))
             .map(|it| it.name.clone()),

@@ -13,6 +13,7 @@ use flocker_tasks::SpawnBoxed as _;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::startup::Start;
+use super::work::Observer;
 use crate::context::Context;
 use crate::state;
 
@@ -66,6 +67,7 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
     let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
     let mut life = Life::new(cx.now(), cx.engine.has_been_ready(instance.service));
     let (mut passes, mut is_loaded) = (cx.local_changes(), false);
+    let mut observer = Observer::new(&cx, id, &instance);
     loop {
         passes.mark_seen();
         let Some(service) = cx.map_view().service(&id).cloned() else {
@@ -99,6 +101,11 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
         }
         if life.condition.is_routable {
             start.routable.cancel();
+        }
+        let observed =
+            Box::pin(observer.follow(&mut life, &terms, || is_suspended(&cx, &instance)));
+        if let Some(command) = observed.await {
+            execute(&cx, &service.spec, &instance, command);
         }
         let pause = match event {
             Event::Suspended => {
@@ -174,9 +181,8 @@ async fn probe(cx: &Context, instance: &Instance, terms: &Terms, life: Life) -> 
     let listens = life.condition.is_routable
         || instance.address.port() == 0
         || cx.engine.listens(id).await == Some(true);
-    let may_be_worker =
-        terms.port_is_optional && check == CheckState::Passing && instance.one_of.is_none();
-    let cpu = if may_be_worker || terms.monitor.is_some() {
+    let may_be_worker = terms.port_is_optional && check == CheckState::Passing;
+    let cpu = if may_be_worker && (instance.one_of.is_none() || terms.monitor.is_some()) {
         cx.engine.stats(id).await.ok().map(|stats| stats.cpu)
     } else {
         None

@@ -58,6 +58,22 @@ pub fn unable(cx: &Context, service: ServiceId) -> Vec<StoreId> {
     here.into_iter().chain(there).collect()
 }
 
+/// A live node with an unready instance of this definition.
+pub fn starting_node(cx: &Context, service: ServiceId, definition: u64) -> Option<StoreId> {
+    let state = locked(&cx.services.stateless.state);
+    let is_new = |of: ServiceId, its_definition: u64| of == service && its_definition == definition;
+    let is_here =
+        state.own.values().any(|own| is_new(own.service, own.definition) && !own.is_ready());
+    let mut there = state.peer_reports.iter().filter(|(_, report)| {
+        report
+            .runs
+            .iter()
+            .any(|runs| is_new(runs.service, runs.definition) && runs.ready < runs.all)
+    });
+    let there = there.find(|(node, _)| cx.is_live(**node)).map(|(node, _)| *node);
+    is_here.then_some(cx.me).or(there)
+}
+
 /// Whether a live node has a healthy instance of any definition.
 pub(crate) fn has_healthy_instance(cx: &Context, service: ServiceId) -> bool {
     let state = locked(&cx.services.stateless.state);

@@ -87,6 +87,10 @@ pub struct Facts {
     pub is_change_due: bool,
     /// A service whose update is pending.
     pub updating: Option<Name>,
+    /// A service whose instance has never been ready.
+    pub starting: Option<Name>,
+    /// A service whose unready instance may be migrating its data.
+    pub working: Option<Name>,
     /// A running member of an ensemble that would be disrupted.
     pub running_member: Option<Name>,
     /// The member whose turn was claimed, with the answers of the others.
@@ -110,6 +114,8 @@ pub enum Obstacle {
     Session(String),
     #[error("the update of {0} is pending")]
     Update(Name),
+    #[error("{0} is not ready, and may be migrating its data")]
+    Starting(Name),
     #[error("the data of member {member} must not be set back while {other} is down")]
     MemberDown { member: Name, other: Name },
     #[error("member {0} must not go down now: {1}")]
@@ -151,6 +157,8 @@ pub fn may_disrupt(facts: &Facts, intent: Intent) -> Result<Permit, Obstacle> {
         (facts.session.clone().map(Obstacle::Session), spares_jobs && intent != Intent::ForcedMove),
         (facts.updating.clone().map(Obstacle::Update), intent == Intent::MoveForLoad),
         (member_obstacle(facts, intent), intent.takes_turn()),
+        (facts.starting.clone().map(Obstacle::Starting), intent == Intent::MoveForLoad),
+        (facts.working.clone().map(Obstacle::Starting), moves && intent != Intent::ForcedMove),
     ];
     match rules.into_iter().find_map(|(obstacle, applies)| obstacle.filter(|_| applies)) {
         Some(obstacle) => Err(obstacle),
@@ -205,6 +213,9 @@ impl Obstacle {
                 error.hint("try again when it has finished, or stop it with 'flocker move --force'")
             }
             Self::Job(_) | Self::Session(_) => error.hint("try again when it has finished, or stop it"),
+            Self::Starting(_) => {
+                error.hint("try again when it is ready, or interrupt it with 'flocker move --force'")
+            }
             Self::Update(_) => error.hint("try again when it has finished"),
             Self::Turn(..) if !intent.sets_data_back() => {
                 error.hint("wait for the other members, or risk an outage with 'flocker move --force'")

@@ -13,6 +13,7 @@ pub(crate) mod grace;
 pub mod one_off;
 pub(crate) mod stops;
 pub(crate) mod unsaved;
+pub(crate) mod work;
 
 /// One start of a service that may exit for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +32,7 @@ pub struct Runs {
     pub stops: stops::Stops,
     pub grace_periods: grace::GracePeriods,
     pub unsaved: unsaved::UnsavedServers,
+    pub working: work::Working,
     /// How often each instance has exited by itself since it was last stopped.
     pub restarts: Mutex<HashMap<ServiceId, u32>>,
 }

@@ -30,6 +30,7 @@ use crate::revisions;
 mod first_copies;
 mod kept_files;
 mod stability;
+mod work;
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -89,6 +90,7 @@ pub async fn own(cx: &Context, asked: &[ServiceId]) -> Vec<ServiceReport> {
                 .is_some_and(|volume| cx.holds(volume).is_some()),
             runs,
             failures: cx.events.failures_of(*service),
+            work: cx.services.runs.working.describe(*service),
             crash_loop: spec
                 .filter(|spec| cx.is_active(spec))
                 .and_then(|spec| cx.health.crashes.crash_loop(&view, spec, now)),
@@ -257,7 +259,8 @@ pub async fn wait_until(
                     *why = with_failure(why, &last);
                 }
             }
-            return Err(late(within, left.values().map(|(spec, why)| (&spec.name, why.as_str()))));
+            let error = late(within, left.values().map(|(spec, why)| (&spec.name, why.as_str())));
+            return Err(work::goes_on(cx, left.values().map(|(spec, _)| *spec), error));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -311,7 +314,9 @@ async fn reasons<'a>(
             let expected =
                 ServiceSpec { stopped: spec.stopped, ..lifecycle::as_expected(cx, spec) };
             if let Some(mut why) = reason_of_many(&expected, count, &names) {
-                if let Some(last) = cause(cx, spec, unable.first().copied()).await {
+                if let Some(working) = Box::pin(work::reason_of_many(cx, spec)).await {
+                    why = working;
+                } else if let Some(last) = cause(cx, spec, unable.first().copied()).await {
                     why = with_failure(&why, &last);
                     quoted.insert(spec.id, last.text);
                 }
@@ -335,7 +340,8 @@ async fn reasons<'a>(
                     quoted.extend(
                         report.and_then(relevant_failure).map(|text| (spec.id, text.to_owned())),
                     );
-                    reason(spec, &name, report)
+                    let working = report.and_then(|report| work::reason(cx, spec, &name, report));
+                    working.or_else(|| reason(spec, &name, report))
                 }
                 Err(error) => Some(error.message.clone()),
             };
@@ -496,6 +502,7 @@ mod tests {
             leads,
             runs,
             failures: failed.then(|| failure.clone()).into_iter().collect(),
+            work: None,
             crash_loop: None,
         };
         for (stopped, standing, says) in [

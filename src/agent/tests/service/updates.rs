@@ -99,6 +99,39 @@ async fn an_update_that_dies_soon_is_rolled_back() {
 }
 
 #[tokio::test]
+async fn an_update_that_writes_goes_on_until_it_is_given_up() {
+    let cluster = deployed(STATEFUL).await;
+    cluster.up(&file(STATEFUL, "v2", LONG)).await;
+    let (node, new) = new_instance(&cluster).await;
+    node.engine.keep_writing(new.service);
+    node.engine.set_unhealthy(new.service, true);
+    let command = "flocker rollback /app --data";
+    eventually("status says what it is doing", async || {
+        let said = warnings(&cluster).await;
+        (said.contains("shows signs of work (writes)") && said.contains(command)).then_some(())
+    })
+    .await;
+
+    let request = ServiceRequest::Await { services: vec![name("app")], within_ms: 7_000 };
+    let waited = cluster.nodes[0].api.service(request, mpsc::channel(1).0).await;
+    let error = waited.map(drop).expect_err("it is not ready");
+    assert_eq!(error.code, ErrorCode::TimedOut, "{error}");
+    assert!(error.message.contains("shows signs of work (writes)"), "{error}");
+    assert!(error.hint.contains(&format!("goes on; to give up: {command}")), "{}", error.hint);
+
+    // The rollback's own wait lasts as long as the update's `monitor`.
+    let is_back = async || {
+        let service = cluster.nodes[0].service("app");
+        (service.command == ["v1"] && !service.stopped).then_some(())
+    };
+    tokio::select! {
+        outcome = roll_back(&cluster, None, true) => outcome.expect("rolls back"),
+        () = eventually("the previous version is back", is_back) => {}
+    }
+    assert!(!warnings(&cluster).await.contains("signs of work"));
+}
+
+#[tokio::test]
 async fn an_update_that_cannot_start_is_rolled_back() {
     for kind in [STATELESS, STATEFUL] {
         let cluster = deployed(kind).await;

@@ -173,3 +173,19 @@ fn a_move_gives_way_to_the_update_of_its_member() {
         assert_ne!(obstacle.is_awaited(Intent::Move), is_outdated);
     }
 }
+
+#[test]
+fn a_migration_is_interrupted_only_by_force_or_to_give_it_up() {
+    let starting = Facts { starting: Some(db()), ..Facts::default() };
+    let working = Facts { working: Some(db()), ..Facts::default() };
+    for (intent, expected) in [
+        (Intent::MoveForLoad, [false, false]),
+        (Intent::Move, [true, false]),
+        (Intent::ForcedMove, [true, true]),
+        (Intent::Restart, [true, true]),
+        (Intent::ReplaceData, [true, true]),
+    ] {
+        let allowed = [&starting, &working].map(|facts| may_disrupt(facts, intent).is_ok());
+        assert_eq!(allowed, expected, "{intent:?}");
+    }
+}

@@ -1,0 +1,163 @@
+//! Observes an unready instance when its [`Life`] asks for that, and says what it is doing. It never reads a log's text.
+
+use std::time::Duration;
+
+use flocker_base::ServiceId;
+use flocker_documents::finding::{Finding, Kind};
+use flocker_engine::{CheckState, Instance};
+use flocker_gossip::map::MapView;
+use flocker_gossip::model::ServiceSpec;
+use flocker_records::instance::work::Observation;
+use flocker_records::instance::{Command, Life, Terms};
+use flocker_records::{ensembles, groups, updates};
+use tokio::time::sleep;
+
+use crate::context::Context;
+use crate::network::probes::listening_ports;
+use crate::state::operation_records::Subject;
+
+/// Time for a server to finish with the last probe, and to log it.
+const SETTLE: Duration = Duration::from_secs(1);
+/// The time between two readings of the counters.
+const READING_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two looks for a reason to break an observation off.
+const INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Keeps one instance's entry among the working ones, until it is dropped.
+pub(super) struct Observer<'a> {
+    cx: &'a Context,
+    service: ServiceId,
+    instance: &'a Instance,
+    description: Option<String>,
+}
+
+impl Drop for Observer<'_> {
+    fn drop(&mut self) {
+        self.cx.services.runs.working.remove(self.service, self.instance.service);
+    }
+}
+
+impl<'a> Observer<'a> {
+    pub(super) const fn new(cx: &'a Context, service: ServiceId, instance: &'a Instance) -> Self {
+        Self { cx, service, instance, description: None }
+    }
+
+    /// Follows each step of `life`. Nothing may probe the instance until this returns.
+    pub(super) async fn follow(
+        &mut self,
+        life: &mut Life,
+        terms: &Terms,
+        is_suspended: impl Fn() -> bool + Send + Sync,
+    ) -> Option<Command> {
+        self.publish(life.may_be_working(self.cx.now(), terms));
+        let observation = life.observation()?;
+        let signs = tokio::select! {
+            biased;
+            () = self.until_interrupted(is_suspended) => return None,
+            signs = self.observe(observation) => signs?,
+        };
+        let age = self.cx.now().saturating_since(self.instance.started);
+        self.description = Some(describe(age, &signs));
+        self.publish(!signs.is_empty());
+        life.observed(self.cx.now(), !signs.is_empty())
+    }
+
+    fn publish(&mut self, may_be_working: bool) {
+        let working = &self.cx.services.runs.working;
+        if may_be_working {
+            working.insert(self.service, self.instance.service, self.description.clone());
+        } else {
+            self.description = None;
+            working.remove(self.service, self.instance.service);
+        }
+    }
+
+    /// Returns the signs of work, or `None` if the counters cannot be read.
+    async fn observe(&self, observation: Observation) -> Option<Vec<&'static str>> {
+        let cx = self.cx;
+        let id = self.instance.service;
+        let pause = cx.engine.pause_checks(id).await;
+        sleep(SETTLE).await;
+        let before = cx.engine.activity(id).await.ok()?;
+        let end = cx.now() + observation.longest;
+        loop {
+            let left = end.saturating_since(cx.now());
+            sleep(left.min(READING_INTERVAL)).await;
+            let signs = observation.signs(&before, &cx.engine.activity(id).await.ok()?);
+            if !signs.is_empty() {
+                return Some(signs);
+            }
+            if left <= READING_INTERVAL {
+                break;
+            }
+        }
+        // It may have become ready in silence, so the check that has waited runs before the verdict.
+        drop(pause);
+        drop(cx.engine.pause_checks(id).await);
+        Some(Vec::new())
+    }
+
+    /// Returns when the instance is frozen, opens its port, or passes a check that was already running.
+    async fn until_interrupted(&self, is_suspended: impl Fn() -> bool + Send + Sync) {
+        let id = self.instance.service;
+        let port = self.instance.address.port();
+        let passes = || self.cx.engine.check(id) == CheckState::Passing;
+        let listens = || listening_ports(self.cx, id).is_some_and(|open| open.contains(&port));
+        let has_passed = passes();
+        let has_listened = listens();
+        while !is_suspended() && (has_passed || !passes()) && (has_listened || !listens()) {
+            sleep(INTERRUPT_INTERVAL).await;
+        }
+    }
+}
+
+fn describe(age: Duration, signs: &[&str]) -> String {
+    // `--wait` prints each change of this text.
+    let seconds = age.as_secs();
+    let rounded = if seconds < 60 { seconds } else { seconds - seconds % 60 };
+    let age = humantime::format_duration(Duration::from_secs(rounded));
+    format!("is not ready after {age}, but shows signs of work ({})", signs.join(", "))
+}
+
+/// The command that gives up the service's pending update, and takes back what that has done to its data.
+pub fn give_up_command(view: &MapView, service: &ServiceSpec) -> Option<String> {
+    updates::pending(view, service)?;
+    let previous = updates::history(view, service.id).last()?;
+    let is_member = service.volume_id().and_then(|id| ensembles::member_with(view, id)).is_some();
+    if is_member && let Subject::Project(project) = Subject::of_service(view, &service.name) {
+        return Some(format!("flocker rollback --all -p {project} --data"));
+    }
+    let read_only = groups::mounted_by(&previous.spec).map(|(_, read_only)| read_only).min();
+    let has_data = previous.snapshot.id().is_some() && read_only != Some(true);
+    Some(format!("flocker rollback /{}{}", service.name, if has_data { " --data" } else { "" }))
+}
+
+/// The updates whose instances on this node are unready and working. A broken version that keeps logging is one too.
+pub(crate) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
+    let finding = |service: &ServiceSpec| {
+        updates::pending(view, service)?;
+        let work = cx.services.runs.working.describe(service.id)?;
+        let name = &service.name;
+        let node = &cx.name;
+        let text = format!("the update of service {name} goes on: its instance on {node} {work}");
+        let found = Finding::warning(Kind::UpdateStalled.of_service(name).on(node), text);
+        let command = give_up_command(view, service);
+        let advice =
+            if command.is_some() { "; if its log shows no progress, give it up" } else { "" };
+        Some(found.detail(advice).command(command))
+    };
+    view.services().filter_map(|listed| finding(&listed.spec)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_description_changes_once_a_minute() {
+        assert_eq!(
+            describe(Duration::from_secs(239), &["writes", "log lines"]),
+            "is not ready after 3m, but shows signs of work (writes, log lines)"
+        );
+    }
+}
