@@ -85,7 +85,7 @@ cfg_if::cfg_if! {
         pub use service::{Drained, ServiceStats, Unfinished};
         pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
         pub use upstream::dial::Dial;
-        pub use upstream::source::BackendNetwork;
+        pub use upstream::source::{Admission, BackendNetwork};
     }
 }
 

@@ -32,7 +32,7 @@ use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
 use crate::udp::{self, UdpFlows};
 use crate::upstream::dial::Dial;
-use crate::upstream::source::BackendNetwork;
+use crate::upstream::source::{Admission, BackendNetwork};
 
 /// The proxy. Clones are handles to the same one.
 #[derive(Clone, Debug)]
@@ -149,7 +149,12 @@ impl Proxy {
 
     /// Reaches containers through this network. Only the first call has an effect.
     pub fn set_backend_network(&self, network: Arc<dyn BackendNetwork>) {
-        self.shared.context.connector.0.get_or_init(|| network);
+        self.shared.context.connector.network.get_or_init(|| network);
+    }
+
+    /// Has each connection to a local instance wait for this. Only the first call has an effect.
+    pub fn set_admission(&self, admission: Arc<dyn Admission>) {
+        self.shared.context.connector.admission.get_or_init(|| admission);
     }
 
     /// Replaces the pages that the HTTP clients of these services get while they are stopped or unavailable.

@@ -20,6 +20,7 @@ use crate::images::ImageReport;
 use crate::lifecycle::schedule;
 use crate::lost_copies::LostCopy;
 use crate::rewinds::Rewind;
+use crate::trials::Trial;
 use crate::{mirrors, startup};
 pub use family::{Codec, Family, remove_about};
 
@@ -122,6 +123,8 @@ annotations! {
     STARTS: "starts/" (ServiceId, StoreId) => u64, TEXT, IGNORED;
     /// Present while the project's single instances share a node.
     TOGETHER: "together/" Name => (), JSON, "the project stays together";
+    /// Each master has its own key, so that the order of two records does not depend on clocks.
+    TRIAL: "trial/" (ServiceId, (VolumeId, StoreId)) => Trial, JSON, "the data of a failed update does not go back by itself";
     /// The revision whose check failed at its start, in little-endian order.
     UNHEALTHY: "unhealthy/" ServiceId => [u8; 8], BYTES, IGNORED;
 }

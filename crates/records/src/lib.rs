@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `annotations` | typed keys for the values that the released records have no field for |
 //! | `lifecycle`, `updates`, `instance` | whether a service is to run, how far its update has come, and the life of one instance |
+//! | `trials` | what becomes of the data when an update fails |
 //! | `history` | which snapshots and branches were deleted, and which only one node has |
 //! | `spec_hash`, `held_secrets` | what a service is wanted as, and which values of its secrets it reads |
 //! | `ensembles`, `groups`, `generations`, `primaries`, `mirrors` | services that replicate one another or share a volume |
@@ -40,5 +41,6 @@ pub mod saved_secrets;
 pub mod shared_storage;
 pub mod spec_hash;
 pub mod startup;
+pub mod trials;
 pub mod updates;
 pub mod view;

@@ -14,7 +14,7 @@ use flocker_replicate::Guid;
 
 use crate::instance::ExitTerms;
 use crate::lifecycle::{self, Phase, revision, revision_in};
-use crate::{groups, saved_secrets};
+use crate::{groups, saved_secrets, trials};
 
 /// The revisions that are kept of one service, and how many of those keep their snapshot.
 const MAX_REVISIONS: usize = 5;
@@ -30,7 +30,7 @@ pub const MAX_START_FAILURES: u32 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending<'a> {
     pub update: Update,
-    /// Its action is `Continue` if there is nothing to return to.
+    /// Its action is `Continue` if there is nothing to return to, and `Pause` if its data forbids the return.
     pub policy: UpdatePolicy,
     /// Why it is paused.
     pub failure: Option<&'a str>,
@@ -60,6 +60,8 @@ pub fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pending<'
     let mut policy = policy(view, service.id);
     if !update.reversible {
         policy.failure_action = FailureAction::Continue;
+    } else if trials::of_update(view, service, update.id).is_some_and(|it| it.pause.is_some()) {
+        policy.failure_action = FailureAction::Pause;
     }
     Some(Pending { update, policy, failure: outcome.flatten() })
 }

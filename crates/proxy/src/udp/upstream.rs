@@ -76,7 +76,12 @@ impl Upstream {
             Place::Remote { node } if !from_peer => {
                 let mut header = id.as_bytes().to_vec();
                 if let Some(client) = client.map(source::as_ipv4)
-                    && shared.context.connector.0.get().is_some_and(|it| it.forwards_udp_clients())
+                    && shared
+                        .context
+                        .connector
+                        .network
+                        .get()
+                        .is_some_and(|it| it.forwards_udp_clients())
                 {
                     header.extend([0, 0].into_iter().chain(client.octets()));
                 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 
+use async_trait::async_trait;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
 /// The network of a node's containers.
@@ -20,6 +21,13 @@ pub trait BackendNetwork: Send + Sync {
 
     /// Whether every node accepts a client's address with a UDP flow.
     fn forwards_udp_clients(&self) -> bool;
+}
+
+/// Learns of each connection to a local instance before anything is sent on it.
+#[async_trait]
+pub trait Admission: Send + Sync {
+    /// Returns once a client may use the instance at this address. It must be cancel safe.
+    async fn admit(&self, backend: SocketAddr);
 }
 
 /// Containers have only IPv4. An IPv6 client must not pass for a private one, so its /64 is hashed into the
@@ -38,25 +46,37 @@ pub(crate) fn as_ipv4(client: IpAddr) -> Ipv4Addr {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Connector(pub(crate) Arc<OnceLock<Arc<dyn BackendNetwork>>>);
+pub(crate) struct Connector {
+    pub(crate) network: Arc<OnceLock<Arc<dyn BackendNetwork>>>,
+    pub(crate) admission: Arc<OnceLock<Arc<dyn Admission>>>,
+}
 
 impl Connector {
+    async fn admit(&self, to: SocketAddr) {
+        if let Some(admission) = self.admission.get() {
+            admission.admit(to).await;
+        }
+    }
+
     pub(crate) async fn tcp(
         &self,
         client: Option<IpAddr>,
         to: SocketAddr,
     ) -> io::Result<TcpStream> {
-        match self
-            .0
+        let stream = match self
+            .network
             .get()
             .and_then(|it| it.socket(to.ip(), client.map(as_ipv4), true))
             .transpose()?
         {
             Some((socket, ip)) => {
-                TcpSocket::from_std_stream(socket.into()).connect((ip, to.port()).into()).await
+                TcpSocket::from_std_stream(socket.into()).connect((ip, to.port()).into()).await?
             }
-            None => TcpStream::connect(to).await,
-        }
+            None => TcpStream::connect(to).await?,
+        };
+        // Only now, because an instance that refuses a connection has served nobody.
+        self.admit(to).await;
+        Ok(stream)
     }
 
     pub(crate) async fn udp(
@@ -64,8 +84,9 @@ impl Connector {
         client: Option<IpAddr>,
         to: SocketAddr,
     ) -> io::Result<UdpSocket> {
+        self.admit(to).await;
         let (socket, ip) = match self
-            .0
+            .network
             .get()
             .and_then(|it| it.socket(to.ip(), client.map(as_ipv4), false))
             .transpose()?
@@ -80,7 +101,36 @@ impl Connector {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
     use super::*;
+
+    #[derive(Default)]
+    struct Clients(AtomicUsize);
+
+    #[async_trait]
+    impl Admission for Clients {
+        async fn admit(&self, _backend: SocketAddr) {
+            self.0.fetch_add(1, Relaxed);
+        }
+    }
+
+    #[tokio::test]
+    async fn only_an_accepted_connection_counts_as_a_client() {
+        let clients = Arc::new(Clients::default());
+        let connector = Connector::default();
+        let admission: Arc<dyn Admission> = clients.clone();
+        connector.admission.get_or_init(|| admission);
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("binds");
+        let address = socket.local_addr().expect("an address");
+        connector.tcp(None, address).await.expect_err("it does not listen yet");
+        assert_eq!(clients.0.load(Relaxed), 0);
+
+        let _listener = socket.listen(1).expect("listens");
+        connector.tcp(None, address).await.expect("connects");
+        assert_eq!(clients.0.load(Relaxed), 1);
+    }
 
     #[test]
     fn an_ipv6_client_is_neither_private_nor_another_network() {
