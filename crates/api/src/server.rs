@@ -23,7 +23,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -76,8 +76,10 @@ pub struct ServerConfig {
     pub body_deadline: Duration,
     /// Time for an answer. What changes something goes on beyond it.
     pub answer_deadline: Duration,
-    /// Changing calls at a time; more are refused.
+    /// Changing calls at a time, including waits for services; more queue.
     pub max_operations: usize,
+    /// Time in that queue, after which a call is refused.
+    pub queue_deadline: Duration,
     /// Connections that became streams at a time; more are refused.
     pub max_attached: usize,
     /// Lines of progress that wait for a slow reader.
@@ -89,13 +91,14 @@ pub struct ServerConfig {
 impl Default for ServerConfig {
     fn default() -> Self {
         Self {
-            max_connections: 64,
+            max_connections: 256,
             max_request_bytes: 8 * 1024 * 1024,
             head_deadline: Duration::from_secs(10),
             body_deadline: Duration::from_secs(10),
             answer_deadline: Duration::from_secs(60),
-            max_operations: 32,
-            max_attached: 64,
+            max_operations: 128,
+            queue_deadline: Duration::from_secs(20),
+            max_attached: 128,
             progress_queue: 64,
             drain_deadline: Duration::from_secs(10),
         }
@@ -280,10 +283,12 @@ async fn exports(State(server): Shared, request: Request) -> Response {
     };
     let operations = Arc::clone(&server.operations);
     let work = move |progress| async move { operations.export(body, progress).await };
-    server.told(work, |told| match told {
-        Told::Step(step) => line(ExportEvent::Step(step)),
-        Told::Ended(ended) => line(ended.map_or_else(ExportEvent::Failed, ExportEvent::Done)),
-    })
+    server
+        .told(work, |told| match told {
+            Told::Step(step) => line(ExportEvent::Step(step)),
+            Told::Ended(ended) => line(ended.map_or_else(ExportEvent::Failed, ExportEvent::Done)),
+        })
+        .await
 }
 
 async fn promotions<const ALLOWS_EMPTY: bool>(State(server): Shared, request: Request) -> Response {
@@ -324,10 +329,12 @@ async fn moves<const FORCED: bool>(State(server): Shared, request: Request) -> R
             operations.move_service(body, progress).await
         }
     };
-    server.told(work, |told| match told {
-        Told::Step(step) => line(MoveEvent::Step(step)),
-        Told::Ended(ended) => line(ended.map_or_else(MoveEvent::Failed, MoveEvent::Done)),
-    })
+    server
+        .told(work, |told| match told {
+            Told::Step(step) => line(MoveEvent::Step(step)),
+            Told::Ended(ended) => line(ended.map_or_else(MoveEvent::Failed, MoveEvent::Done)),
+        })
+        .await
 }
 
 async fn no_such_call(State(server): Shared, request: Request) -> Response {
@@ -417,8 +424,9 @@ impl Server {
         }
     }
 
-    fn slot(&self) -> Result<tokio::sync::OwnedSemaphorePermit, ApiError> {
-        Arc::clone(&self.slots).try_acquire_owned().map_err(|_full| {
+    async fn slot(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let queued = timeout(self.config.queue_deadline, Arc::clone(&self.slots).acquire_owned());
+        queued.await.ok().and_then(Result::ok).ok_or_else(|| {
             let running = self.config.max_operations;
             ApiError::new(ErrorCode::Busy, format!("{running} operations are already in progress"))
                 .hint("wait for one to finish: 'flocker status' lists them")
@@ -430,7 +438,7 @@ impl Server {
         &self,
         work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let slot = self.slot()?;
+        let slot = self.slot().await?;
         let work = call::inherit(call::recorded(work));
         let task = self.running.spawn(async move {
             let _slot = slot;

@@ -15,7 +15,8 @@ pub const MAX_CHUNK: usize = 1 << 20;
 pub enum BundleRequest {
     /// Check whether the agent has a bundle.
     Find(BundleId),
-    /// Append data to an upload. Offset 0 starts a new upload.
+    /// Add data to an upload, in order from offset 0. Several clients may upload one bundle at the
+    /// same time. Once the reply says that it is present, the rest need not be sent.
     Append {
         /// The bundle.
         id: BundleId,

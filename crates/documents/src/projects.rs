@@ -109,8 +109,8 @@ pub enum ProjectOutcome {
     Deployed(DeployReply),
     /// The request asked for a plan.
     Planned(PlanReply),
-    /// Nothing was changed yet, because these images are still being fetched. Send the request
-    /// again.
+    /// Nothing was changed yet, because these images are still being fetched or, without any,
+    /// because deployments of other projects are ahead. Send the request again.
     Fetching(Vec<String>),
 }
 

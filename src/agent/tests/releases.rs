@@ -4,6 +4,7 @@ mod behind_jobs;
 mod dependants;
 mod isolation;
 mod node_checks;
+mod previews;
 mod project_clones;
 mod project_images;
 mod projects;

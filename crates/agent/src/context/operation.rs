@@ -25,6 +25,8 @@ use crate::state::operation_records::{
 
 /// How long a command waits for short operations.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long it waits for other projects to choose their names, if its client cannot repeat it.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long it waits for one that it [preempts](Record::preempts).
 const PREEMPT_DELAY: Duration = Duration::from_secs(10);
 const MIN_PAUSE: Duration = Duration::from_millis(10);
@@ -56,13 +58,17 @@ pub async fn begin(
     command: impl Into<String>,
 ) -> Result<Operation, ApiError> {
     let record = Record { command: command.into(), ..new_record(cx, subject, kind) };
-    let (claim, peers) = Box::pin(acquire(cx, record)).await?;
-    Ok(Operation { cx: Arc::clone(cx), claim, parameters: Mutex::default(), peers: peers.into() })
+    Box::pin(acquire(cx, record, WAIT_TIMEOUT)).await
 }
 
 /// Held from the choice of names until they are in the map, so that two projects never get the same one.
 pub async fn lock_names(cx: &Arc<Context>) -> Result<Operation, ApiError> {
-    begin(cx, Subject::Cluster, Kind::Names, "").await
+    Box::pin(acquire(cx, new_record(cx, Subject::Cluster, Kind::Names), NAMES_TIMEOUT)).await
+}
+
+/// The same for a request that must be answered soon. `None` if others are still ahead by then.
+pub async fn try_lock_names(cx: &Arc<Context>) -> Option<Operation> {
+    Box::pin(acquire(cx, new_record(cx, Subject::Cluster, Kind::Names), WAIT_TIMEOUT)).await.ok()
 }
 
 /// Excludes later operations for work that a controller does, and repeats after a crash, in any case.
@@ -79,7 +85,8 @@ pub async fn admit(cx: &Context, subject: &Subject) -> Result<(), ApiError> {
         if rivals.is_empty() {
             return save_with(cx, verdicts(cx, &record));
         }
-        tokio::time::sleep(pause(cx, &rivals, cx.now().saturating_since(began))?).await;
+        let waited = cx.now().saturating_since(began);
+        tokio::time::sleep(pause(cx, &rivals, waited, WAIT_TIMEOUT)?).await;
     }
 }
 
@@ -268,21 +275,33 @@ fn new_record(cx: &Context, subject: Subject, kind: Kind) -> Record {
     }
 }
 
-/// Returns the claim, and the peers that have confirmed it.
-async fn acquire(cx: &Context, record: Record) -> Result<(Claim, Vec<StoreId>), ApiError> {
+/// Waits until the record has a claim and no rival. While another is ahead it only watches, because even
+/// a brief claim would hold that one up.
+async fn acquire(
+    cx: &Arc<Context>,
+    record: Record,
+    timeout: Duration,
+) -> Result<Operation, ApiError> {
     cx.operations.has_map.subscribe().wait_for(|has_map| *has_map).await.map(drop).ok();
     let began = cx.now();
-    let mut kept = None;
+    let mut claim = Some(cx.operations.claim(record.clone()));
     loop {
-        let claim = kept.take().unwrap_or_else(|| cx.operations.claim(record.clone()));
         let (rivals, peers) = find_rivals(cx, &record).await;
-        if rivals.is_empty() {
+        if let Some(claim) = claim.take_if(|_| rivals.is_empty()) {
             claim.with(|record| record.state = State::Running);
-            return Ok((claim, peers));
+            let cx = Arc::clone(cx);
+            return Ok(Operation { cx, claim, parameters: Mutex::default(), peers: peers.into() });
         }
-        kept = rivals.iter().all(|(_, rival)| record.precedes(rival)).then_some(claim);
+        let is_next = rivals.iter().all(|(_, rival)| record.precedes(rival));
+        let kept = claim.take().filter(|_| is_next);
+        claim = kept.or_else(|| is_next.then(|| cx.operations.claim(record.clone())));
+        if rivals.is_empty() {
+            continue;
+        }
+        // In a long queue the next one is always about to give up, and then nobody would get a turn.
+        let timeout = if is_next && record.kind == Kind::Names { timeout * 2 } else { timeout };
         let waited = cx.now().saturating_since(began);
-        let pause = pause(cx, &rivals, waited)?;
+        let pause = pause(cx, &rivals, waited, timeout)?;
         if waited >= PREEMPT_DELAY {
             preempt(cx, &record, &rivals)?;
         }
@@ -325,9 +344,10 @@ fn pause(
     cx: &Context,
     rivals: &[(StoreId, Record)],
     waited: Duration,
+    timeout: Duration,
 ) -> Result<Duration, ApiError> {
     let running = || rivals.iter().filter(|(_, rival)| rival.state == State::Running);
-    let overdue = running().chain(rivals).next().filter(|_| waited >= WAIT_TIMEOUT);
+    let overdue = running().chain(rivals).next().filter(|_| waited >= timeout);
     let Some((node, rival)) =
         running().find(|(_, rival)| !rival.kind.is_short() && !rival.is_waiting).or(overdue)
     else {

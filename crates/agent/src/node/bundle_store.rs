@@ -6,6 +6,7 @@
 //! ```
 //!
 //! A bundle is `ID.tar` once it is checked against its id, and `ID/` once a container needs it unpacked.
+//! Projects with the same files share a bundle, so whoever writes a file that is named after one needs its [`Turn`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
@@ -23,6 +24,7 @@ use flocker_gossip::model::BundleId;
 use flocker_replicate::Transport;
 use flocker_tasks::spawn_blocking;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
 use super::image_store::{read, write};
@@ -33,10 +35,12 @@ const PIECE: usize = 256 << 10;
 /// A bundle that nothing refers to is kept for this long: its deployment may still be on its way.
 const KEEP_UNUSED: Duration = Duration::from_secs(3600);
 
+/// The right to write a bundle's files. Blocking work keeps it, because that goes on when its caller is cancelled.
+pub type Turn = Arc<OwnedMutexGuard<()>>;
+
 pub struct BundleStore {
     directory: PathBuf,
     peers: Arc<dyn Transport>,
-    /// One task at a time fetches or unpacks a bundle.
     turns: Mutex<HashMap<BundleId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
@@ -67,28 +71,30 @@ impl BundleStore {
         self.unpacked(id).exists()
     }
 
-    pub fn turn(&self, id: &BundleId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = locked(&self.turns);
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(id.clone()).or_default())
+    pub async fn turn(&self, id: &BundleId) -> Turn {
+        let mutex = {
+            let mut turns = locked(&self.turns);
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(turns.entry(id.clone()).or_default())
+        };
+        Arc::new(mutex.lock_owned().await)
     }
 
-    /// Adds to an upload. Blocks.
+    /// Adds to an upload, which all clients with this bundle share: their archives differ at most in
+    /// modification times. So it never shortens the file. The caller has its turn. Blocks.
     pub fn append(&self, id: &BundleId, offset: u64, data: &[u8]) -> io::Result<()> {
         if offset.saturating_add(data.len() as u64) > bundle::MAX_ARCHIVE_BYTES {
             return Err(too_large());
         }
         let path = self.directory.join(format!("{id}.upload"));
-        let file = File::options().write(true).create(true).truncate(offset == 0).open(path)?;
-        if file.metadata()?.len() != offset {
-            return Err(io::Error::other(
-                "the upload offset does not match the data received so far",
-            ));
+        let file = File::options().write(true).create(true).truncate(false).open(path)?;
+        if file.metadata()?.len() < offset {
+            return Err(io::Error::other("the upload offset is beyond the data received so far"));
         }
         file.write_all_at(data, offset)
     }
 
-    /// Ends an upload. Blocks.
+    /// Ends an upload. The caller has its turn. Blocks.
     pub fn commit(&self, id: &BundleId) -> io::Result<()> {
         keep(&self.directory.join(format!("{id}.upload")), id, &self.archive(id))
     }
@@ -104,7 +110,8 @@ impl BundleStore {
         keep(path, &id, &self.archive(&id))
     }
 
-    /// Stores the archive that `write` derives from the bundle `from`, and returns its id. Blocks.
+    /// Stores the archive that `write` derives from the bundle `from`, and returns its id. No other task may
+    /// derive one from it meanwhile. Blocks.
     pub fn create(
         &self,
         from: &BundleId,
@@ -117,11 +124,12 @@ impl BundleStore {
         keep(&path, &id, &self.archive(&id)).map(|()| id)
     }
 
-    /// Unpacks a bundle that is here. The caller has its turn.
-    pub(crate) async fn unpack(&self, id: &BundleId) -> io::Result<()> {
+    /// Unpacks a bundle that is here.
+    pub(crate) async fn unpack(&self, id: &BundleId, turn: Turn) -> io::Result<()> {
         let (archive, directory) = (self.archive(id), self.directory.join(id.to_string()));
         let staging = directory.with_extension("staging");
         spawn_blocking(move || {
+            let _turn = turn;
             if staging.exists() {
                 fs::remove_dir_all(&staging)?;
             }
@@ -146,8 +154,8 @@ impl BundleStore {
         stream.shutdown().await
     }
 
-    /// Gets a bundle from a peer; says whether the peer had it. The caller has its turn.
-    pub async fn fetch(&self, from: StoreId, id: &BundleId) -> io::Result<bool> {
+    /// Gets a bundle from a peer; says whether the peer had it.
+    pub async fn fetch(&self, from: StoreId, id: &BundleId, turn: Turn) -> io::Result<bool> {
         let asked = async {
             let mut stream = self.peers.open(from).await?;
             write(&mut stream, id).await?;
@@ -162,7 +170,11 @@ impl BundleStore {
         let (path, archive, id) =
             (self.directory.join(format!("{id}.fetch")), self.archive(id), id.clone());
         copy(&mut stream, &mut tokio::fs::File::create(&path).await?, length).await?;
-        spawn_blocking(move || keep(&path, &id, &archive)).await?.map(|()| true)
+        let kept = spawn_blocking(move || {
+            let _turn = turn;
+            keep(&path, &id, &archive)
+        });
+        kept.await?.map(|()| true)
     }
 
     /// Marks a bundle as wanted by a deployment that is about to be written.
@@ -173,8 +185,9 @@ impl BundleStore {
         mode.and_then(|mode| fs::set_permissions(archive, mode)).is_ok()
     }
 
-    /// Removes the bundles and unfinished transfers that are old and not in use. Blocks.
-    pub fn collect(&self, used: &BTreeSet<BundleId>, now: WallTime) -> io::Result<()> {
+    /// Removes the bundles and unfinished transfers that are old and not in use. A directory takes long
+    /// enough for `used` to change, so after one it returns `true`, to be called again. Blocks.
+    pub fn collect(&self, used: &BTreeSet<BundleId>, now: WallTime) -> io::Result<bool> {
         for entry in fs::read_dir(&self.directory)? {
             let (path, found) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
             let id = path.file_stem().and_then(|stem| stem.to_str()?.parse::<BundleId>().ok());
@@ -189,11 +202,11 @@ impl BundleStore {
                 // Half of it must never pass for the whole.
                 let doomed = path.with_extension("removed");
                 fs::rename(&path, &doomed).and_then(|()| fs::remove_dir_all(doomed))?;
-            } else {
-                fs::remove_file(path)?;
+                return Ok(true);
             }
+            fs::remove_file(path)?;
         }
-        Ok(())
+        Ok(false)
     }
 }
 

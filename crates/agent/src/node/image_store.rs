@@ -18,7 +18,6 @@ use bytes::Bytes;
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, StoreId};
 use flocker_engine::docker::images::{LocalImages, MAX_LAYER_BYTES};
-use flocker_engine::docker::registry::Login;
 use flocker_gossip::model::ServiceSpec;
 use flocker_placement::images::ImageState;
 use flocker_placement::takeover::MissingImage;
@@ -91,8 +90,6 @@ pub struct ImageStore {
     pub(crate) short_since: Mutex<HashMap<String, BootTime>>,
     /// What this node's Docker runs, once it has said so.
     pub architecture: Mutex<Option<String>>,
-    /// For each image that a deployment is fetching, the user's login.
-    pub logins: Mutex<HashMap<String, Login>>,
     /// One fetches an image; who wants the same one waits.
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -107,7 +104,6 @@ impl ImageStore {
             failed_pulls: Mutex::default(),
             short_since: Mutex::default(),
             architecture: Mutex::default(),
-            logins: Mutex::default(),
             turns: Mutex::default(),
         })
     }

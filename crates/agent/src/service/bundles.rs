@@ -29,8 +29,7 @@ const COLLECT_EVERY: Duration = Duration::from_secs(600);
 
 /// Sees that a bundle's archive is on this node.
 pub async fn have(cx: &Context, id: &BundleId) -> Result<(), StepError> {
-    let turn = cx.bundles.turn(id);
-    let _turn = turn.lock().await;
+    let turn = cx.bundles.turn(id).await;
     if cx.bundles.has(id) {
         return Ok(());
     }
@@ -38,7 +37,7 @@ pub async fn have(cx: &Context, id: &BundleId) -> Result<(), StepError> {
     peers.sort_by_key(|peer| cx.region_of(*peer).as_ref() != Some(&cx.node.region));
     let mut why = "no live node has them; deploy again".to_owned();
     for peer in peers {
-        match Box::pin(cx.bundles.fetch(peer, id)).await {
+        match Box::pin(cx.bundles.fetch(peer, id, Arc::clone(&turn))).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
             Err(error) => why = format!("copying them from {} failed: {error}", cx.name_of(peer)),
@@ -76,10 +75,10 @@ async fn unpack_files(cx: &Context, service: &ServiceSpec) -> Result<(), StepErr
             continue;
         }
         have(cx, id).await?;
-        let turn = cx.bundles.turn(id);
-        let _turn = turn.lock().await;
+        let turn = cx.bundles.turn(id).await;
         if !cx.bundles.is_unpacked(id) {
-            cx.bundles.unpack(id).await.map_err(|error| StepError::Files(error.to_string()))?;
+            let unpacked = cx.bundles.unpack(id, turn).await;
+            unpacked.map_err(|error| StepError::Files(error.to_string()))?;
         }
     }
     Ok(())
@@ -96,7 +95,7 @@ async fn update_mirrors(cx: &Context, service: &ServiceSpec) -> Result<(), StepE
 /// Sees that this node's mirror of a volume has the files that were published last.
 async fn update_mirror(cx: &Context, key: &mirrors::Key) -> Result<(), StepError> {
     let mirror = mirrors::directory(key);
-    let turn = cx.bundles.turn(&mirror).lock_owned().await;
+    let turn = cx.bundles.turn(&mirror).await;
     let published = MIRROR.readable(&cx.map_view(), key).and_then(|published| published.bundle);
     let id = published.ok_or_else(|| {
         StepError::Unfit(format!("volume {} has not been copied from its writer yet", key.1))
@@ -126,7 +125,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
             let pause = if prefetch(&cx).await { COLLECT_EVERY } else { RETRY };
             if cx.now() - collected >= COLLECT_EVERY {
                 collected = cx.now();
-                collect(&cx).await?;
+                while collect(&cx).await? {}
             }
             tokio::time::sleep(LOOK_EVERY).await;
             if let Ok(changed) = tokio::time::timeout(pause, map.changed()).await {
@@ -168,7 +167,8 @@ async fn prefetch(cx: &Context) -> bool {
     is_complete
 }
 
-async fn collect(cx: &Context) -> anyhow::Result<()> {
+/// Returns whether there may be more to remove.
+async fn collect(cx: &Context) -> anyhow::Result<bool> {
     let view = cx.map_view();
     let stateful = locked(&cx.services.instances).clone();
     let stateless: Vec<_> = locked(&cx.services.stateless.state).own.values().copied().collect();
@@ -182,7 +182,7 @@ async fn collect(cx: &Context) -> anyhow::Result<()> {
         });
     // Nor is what `compose run` has mounted.
     if !all_current || !locked(&cx.services.runs.one_offs.0).is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let fallbacks: Vec<_> =
         view.services().filter_map(|it| lifecycle::fallback(&view, &it.spec)).collect();
@@ -194,8 +194,9 @@ async fn collect(cx: &Context) -> anyhow::Result<()> {
     let used: BTreeSet<BundleId> =
         mounts.filter_map(|it| it.bundle().cloned()).chain(mirrors::bundles(&view)).collect();
     let (store, now) = (Arc::clone(&cx.bundles), cx.clock.wall());
-    if let Err(error) = spawn_blocking(move || store.collect(&used, now)).await? {
+    let collected = spawn_blocking(move || store.collect(&used, now)).await?;
+    Ok(collected.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot remove unused deployed files");
-    }
-    Ok(())
+        false
+    }))
 }

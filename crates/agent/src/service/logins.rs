@@ -1,6 +1,5 @@
-//! The login that an image is pulled with: that of a deployment in progress, or else a secret of the cluster.
+//! The registry logins that the cluster keeps as secrets.
 
-use flocker_base::sync::locked;
 use flocker_engine::docker::registry::{self, Login};
 use flocker_gossip::model::SecretName;
 
@@ -16,12 +15,10 @@ pub fn secret_name(registry: &str) -> Option<SecretName> {
 }
 
 pub fn for_image(cx: &Context, image: &str) -> Option<Login> {
-    let deploying = locked(&cx.images.logins).get(image).cloned();
-    deploying.or_else(|| {
-        let (name, view) = (secret_name(registry::of(image))?, cx.map_view());
-        let sealed = &view.secret(&name)?.spec.sealed;
-        serde_json::from_slice(&cx.certificate.sealing_key().ok()?.open(&name, sealed).ok()?).ok()
-    })
+    let name = secret_name(registry::of(image))?;
+    let view = cx.map_view();
+    let sealed = &view.secret(&name)?.spec.sealed;
+    serde_json::from_slice(&cx.certificate.sealing_key().ok()?.open(&name, sealed).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -212,9 +212,13 @@ impl Record {
         other.is_waiting && (self.kind.writes_definitions() || self.kind == Kind::Stop)
     }
 
-    /// Whether this claim stays while the other, which was made at the same time, is withdrawn.
+    /// Whether this claim stays beside a conflicting one. Of two that wait, the younger is withdrawn. All projects
+    /// need names, so the oldest claim on those also stays beside the running one, and is the next.
     pub(crate) fn precedes(&self, other: &Self) -> bool {
-        other.state == State::Claiming && (self.started, self.id) < (other.started, other.id)
+        match other.state {
+            State::Claiming => (self.started, self.id) < (other.started, other.id),
+            State::Running | State::Interrupted => self.kind == Kind::Names,
+        }
     }
 
     /// What becomes of an interrupted operation when this one changes its subject.

@@ -83,8 +83,12 @@ async fn placement(State(server): Shared, request: Request) -> Response {
     };
     let operations = Arc::clone(&server.operations);
     let work = move |progress| async move { operations.placement(body, progress).await };
-    server.told(work, |told| match told {
-        Told::Step(step) => line(PlacementEvent::Step(step)),
-        Told::Ended(ended) => line(ended.map_or_else(PlacementEvent::Failed, PlacementEvent::Done)),
-    })
+    server
+        .told(work, |told| match told {
+            Told::Step(step) => line(PlacementEvent::Step(step)),
+            Told::Ended(ended) => {
+                line(ended.map_or_else(PlacementEvent::Failed, PlacementEvent::Done))
+            }
+        })
+        .await
 }

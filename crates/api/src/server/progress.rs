@@ -21,8 +21,8 @@ use crate::requests::Progress;
 use crate::{Envelope, Schema};
 
 impl Server {
-    /// Runs work to its end and answers at once with a stream of lines; the last one is how it ended.
-    pub(super) fn told<T, Fut>(
+    /// Runs work to its end and answers with a stream of lines; the last one is how it ended.
+    pub(super) async fn told<T, Fut>(
         &self,
         work: impl FnOnce(mpsc::Sender<Progress>) -> Fut + Send + 'static,
         as_line: fn(Told<T>) -> Bytes,
@@ -31,7 +31,7 @@ impl Server {
         T: Send + 'static,
         Fut: Future<Output = Result<T, ApiError>> + Send + 'static,
     {
-        let slot = match self.slot() {
+        let slot = match self.slot().await {
             Ok(slot) => slot,
             Err(error) => return answer::<Envelopeless>(Err(error)),
         };

@@ -92,13 +92,16 @@ async fn deploy(State(server): Shared, request: Request) -> Response {
     let work = async move {
         let result = operations.release_project(body, query.directory, query.file).await;
         // The client repeats such a request, which has changed nothing yet.
-        let is_fetching = result
-            .as_ref()
-            .is_ok_and(|own| matches!(own.reply.outcome, ProjectOutcome::Fetching(_)));
-        let fetching =
-            is_fetching.then(|| ApiError::new(ErrorCode::TimedOut, "images are being fetched"));
+        let delay = match result.as_ref().map(|own| &own.reply.outcome) {
+            Ok(ProjectOutcome::Fetching(images)) if images.is_empty() => {
+                Some("other deployments are ahead")
+            }
+            Ok(ProjectOutcome::Fetching(_)) => Some("images are being fetched"),
+            _ => None,
+        };
+        let delay = delay.map(|text| ApiError::new(ErrorCode::TimedOut, text));
         if let Some(record) = record {
-            record.end(result.as_ref().err().or(fetching.as_ref()));
+            record.end(result.as_ref().err().or(delay.as_ref()));
         }
         result.map(|reply| reply.hidden_unless(shows_values))
     };

@@ -151,10 +151,12 @@ async fn service(State(server): Shared, request: Request) -> Response {
     let work = move |progress| async move {
         operations.service(body, progress).await.map(|reply| reply.hidden_unless(shows_values))
     };
-    server.told(work, |told| match told {
-        Told::Step(step) => line(ServiceEvent::Step(step)),
-        Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
-    })
+    server
+        .told(work, |told| match told {
+            Told::Step(step) => line(ServiceEvent::Step(step)),
+            Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
+        })
+        .await
 }
 
 async fn revisions(State(server): Shared, request: Request) -> Response {
@@ -177,10 +179,12 @@ async fn rollback(State(server): Shared, request: Request) -> Response {
     let work = move |progress| async move {
         operations.rollback(body, progress).await.map(ServiceReply::Changed)
     };
-    server.told(work, |told| match told {
-        Told::Step(step) => line(ServiceEvent::Step(step)),
-        Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
-    })
+    server
+        .told(work, |told| match told {
+            Told::Step(step) => line(ServiceEvent::Step(step)),
+            Told::Ended(ended) => line(ended.map_or_else(ServiceEvent::Failed, ServiceEvent::Done)),
+        })
+        .await
 }
 
 async fn attach(State(server): Shared, request: Request) -> Response {

@@ -227,8 +227,9 @@ async fn a_move_goes_on_when_its_caller_goes_away() {
 }
 
 #[tokio::test]
-async fn more_operations_than_slots_are_refused() {
-    let config = ServerConfig { max_operations: 1, ..ServerConfig::default() };
+async fn more_operations_than_slots_queue_for_a_limited_time() {
+    let queue_deadline = Duration::from_secs(2);
+    let config = ServerConfig { max_operations: 1, queue_deadline, ..ServerConfig::default() };
     let fake = Fake::default();
     let gate = Arc::clone(&fake.gate);
     let running = Running::start(fake, config).await;
@@ -244,8 +245,11 @@ async fn more_operations_than_slots_are_refused() {
     }
     let refused = client.deploy(Deployment::default()).await.expect_err("no slot is free");
     assert_eq!(refused.code, ErrorCode::Busy);
+    let mut queued = std::pin::pin!(client.deploy(Deployment::default()));
+    assert!(timeout(Duration::from_millis(100), &mut queued).await.is_err(), "it has not waited");
     gate.add_permits(1);
     first.await.expect("ends");
+    queued.await.expect("it gets the slot");
     running.stop().await;
 }
 

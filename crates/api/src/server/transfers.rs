@@ -26,7 +26,7 @@ async fn transfer(State(server): Shared, mut request: Request) -> Response {
         let text = format!("this request requires an upgrade to {TRANSFER_PROTOCOL}");
         return answer::<Envelopeless>(Err(ApiError::new(ErrorCode::Usage, text)));
     }
-    let slot = match server.slot() {
+    let slot = match server.slot().await {
         Ok(slot) => slot,
         Err(error) => return answer::<Envelopeless>(Err(error)),
     };

@@ -48,7 +48,7 @@ async fn volume(State(server): Shared, request: Request) -> Response {
     let work = move |progress| async move {
         operations.volume(body, progress).await.map(|reply| reply.hidden_unless(shows_values))
     };
-    server.told(work, |told| line(event(told)))
+    server.told(work, |told| line(event(told))).await
 }
 
 async fn edit(State(server): Shared, request: Request) -> Response {
@@ -60,7 +60,7 @@ async fn edit(State(server): Shared, request: Request) -> Response {
     let work = move |progress| async move {
         operations.edit_volume(body, progress).await.map(VolumeReply::Changed)
     };
-    server.told(work, |told| line(event(told)))
+    server.told(work, |told| line(event(told))).await
 }
 
 fn event(told: Told<VolumeReply>) -> VolumeEvent {

@@ -304,8 +304,9 @@ async fn assemble(
     }
     let sent = local_images::send(context, &mut project, &builds, args.plan);
     unless_interrupted(Box::pin(sent), NOTHING_CHANGED).await?;
+    let purpose = if args.plan { build::Purpose::Plan } else { build::Purpose::Deploy };
     for image in &builds {
-        let built = Box::pin(build::image_id(context, &project.name, image, args.plan));
+        let built = Box::pin(build::image_id(context, &project.name, image, purpose));
         let id = unless_interrupted(built, NOTHING_CHANGED).await?;
         for service in &mut project.deployment.services {
             if let (EngineKind::Container(container), Some(id)) = (&mut service.engine, &id)
@@ -346,7 +347,7 @@ async fn check_partial(
     Err(ApiError::new(ErrorCode::Usage, text).hint("deploy all of its services first"))
 }
 
-/// Repeats the request while the agent is fetching images.
+/// Repeats the request while the agent is fetching images, or other deployments are ahead.
 async fn send(
     context: &Context,
     request: &ProjectRequest,
@@ -359,7 +360,12 @@ async fn send(
     loop {
         let reply = unless_interrupted(client.release_project(request), interrupted).await?;
         let ProjectOutcome::Fetching(images) = &reply.reply.outcome else { return Ok(reply) };
-        if !context.quiet() {
+        if context.quiet() {
+            continue;
+        }
+        if images.is_empty() {
+            output::note("waiting for the deployments of other projects");
+        } else {
             output::note(&format!("pulling {}", clean(&images.join(", "))));
             bar.show(&format!("waiting for {} image(s)", images.len()));
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::node::image_store::is_name;
+use flocker_model::ImagePin;
 use flocker_model::exec::Input;
 use flocker_protocol::image::{ImageTask, NodeImage};
 use flocker_protocol::link::on_thread;
@@ -38,6 +39,9 @@ pub(super) async fn run(
         .architecture()
         .await
         .map_err(|why| failed(why).hint("send images through a node that has Docker"))?;
+    // Projects may upload different images under one name. Each must learn its own id, and find its image later.
+    let is_load = matches!(task, ImageTask::Load);
+    let _turn = if is_load { Some(cx.images.turn(image).lock_owned().await) } else { None };
     let mut layers = 0;
     match task {
         ImageTask::Find(wanted) if wanted.is_empty() => {}
@@ -50,6 +54,10 @@ pub(super) async fn run(
         }
     }
     let found = docker.identify(image).await.map_err(failed)?;
+    if is_load && let Some(loaded) = &found {
+        let pin = ImagePin { id: loaded.id.clone(), ..ImagePin::default() };
+        docker.tag(&pin.id, &pin.name(image)).await.map_err(failed)?;
+    }
     let created_ms = found.as_ref().map_or(0, |own| own.created_ms());
     Ok(NodeImage { id: found.map(|own| own.id), created_ms, architecture, layers })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
+use flocker_engine::docker::registry::Login;
 use flocker_gossip::model::{ContainerOptions, ContainerSpec, ImagePin, PullPolicy};
 use flocker_placement::images::{ImageState, runs_on};
 use flocker_records::images::states;
@@ -195,9 +196,10 @@ pub async fn have_as(
     cx: &Context,
     image: &str,
     options: &ContainerOptions,
+    login: Option<Login>,
 ) -> Result<(), ImageError> {
     let Err(asked) = from_peers(cx, None, image, requested(options)).await? else { return Ok(()) };
-    pull(cx, image, options).await.map_err(|why| asked.error(cx, image, &why))
+    pull(cx, image, options, login).await.map_err(|why| asked.error(cx, image, &why))
 }
 
 /// Loads an image from this node's archive or from a peer unless it is here, for `architecture` if that is given.
@@ -304,7 +306,7 @@ async fn pull_with_backoff(
         Some(failed) => failed.count.saturating_add(1),
         None => 1,
     };
-    let pulled = pull(cx, source, options).await;
+    let pulled = pull(cx, source, options, None).await;
     let why =
         pulled.clone().err().unwrap_or_else(|| "the registry has a different image".to_owned());
     locked(&cx.images.failed_pulls)
@@ -312,12 +314,17 @@ async fn pull_with_backoff(
     pulled
 }
 
-/// Pulls an image from its registry, if these options allow that.
-pub async fn pull(cx: &Context, image: &str, options: &ContainerOptions) -> Result<(), String> {
+/// Pulls an image from its registry, if these options allow that. Without a user's login it uses the cluster's.
+pub async fn pull(
+    cx: &Context,
+    image: &str,
+    options: &ContainerOptions,
+    login: Option<Login>,
+) -> Result<(), String> {
     if options.pull_policy == PullPolicy::Never {
         return Err("its pull_policy is 'never'".to_owned());
     }
-    let login = logins::for_image(cx, image);
+    let login = login.or_else(|| logins::for_image(cx, image));
     let pulled = cx.images.local.pull_as(image, options.platform.as_deref(), login);
     let late = |_late| Err("the registry timed out".to_owned());
     tokio::time::timeout(PULL_DEADLINE, pulled).await.unwrap_or_else(late)

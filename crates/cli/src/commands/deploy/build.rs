@@ -1,5 +1,7 @@
 //! Runs `docker build` for a service's `build`. No shell is involved. Through SSH it builds on the node. Over
 //! HTTPS it builds here, and sends the image.
+//!
+//! Other projects may build under the same tag at the same time, so a build is found by a temporary tag of its own.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,7 +12,10 @@ use flocker_api::ApiError;
 use flocker_base::Name;
 use flocker_engine::docker::images::LocalImages;
 use flocker_manifest::loader::Build;
-use flocker_protocol::image::ImageTask;
+use flocker_model::ImagePin;
+use flocker_protocol::image::{ImageTask, PRIVATE_REGISTRY};
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
@@ -18,28 +23,40 @@ use super::upload;
 use crate::commands::Context;
 use crate::remote;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Nothing is built.
+    Plan,
+    Build,
+    /// The image also gets its pinned name, under which the agent looks for it.
+    Deploy,
+}
+
 /// Builds the image, unless this is a plan, and returns its id. A plan gets that of the last build, if any.
 pub(super) async fn image_id(
     context: &Context,
     project: &Name,
     build: &Build,
-    is_plan: bool,
+    purpose: Purpose,
 ) -> Result<Option<String>, ApiError> {
-    let Some(remote) = context.remote() else { return image_id_on(None, build, is_plan).await };
+    let Some(remote) = context.remote() else { return image_id_on(None, build, purpose).await };
     if let Ok(session) = remote.ssh() {
-        let on_node = async |socket: &Path| image_id_on(Some(socket), build, is_plan).await;
+        let on_node = async |socket: &Path| image_id_on(Some(socket), build, purpose).await;
         return remote::docker::with_socket(session, on_node).await;
     }
-    if is_plan {
+    if purpose == Purpose::Plan {
         // Without a pin, the agent would look for the image in a registry.
         let found = upload::ask(context, project, &build.tag, ImageTask::Find(Vec::new())).await?;
         return Ok(Some(found.id.unwrap_or_default()));
     }
-    run(None, build).await?;
+    let temporary = run(None, build).await?;
     let send = async |socket: &Path| {
-        upload::send(context, project, &LocalImages(socket.to_owned()), &build.tag).await
+        let local = LocalImages(socket.to_owned());
+        upload::send(context, project, &local, &temporary, &build.tag).await
     };
-    with_own_docker(send).await
+    let sent = with_own_docker(send).await;
+    untag(None, &temporary).await;
+    sent
 }
 
 /// Works with a socket that leads to the daemon of the user's `docker` command, wherever that is.
@@ -85,18 +102,34 @@ fn command(socket: Option<&Path>) -> Command {
 async fn image_id_on(
     socket: Option<&Path>,
     build: &Build,
-    is_plan: bool,
+    purpose: Purpose,
 ) -> Result<Option<String>, ApiError> {
-    if !is_plan {
-        run(socket, build).await?;
+    if purpose == Purpose::Plan {
+        return Ok(id_of(socket, &build.tag).await.ok());
     }
-    match output(socket, &["image", "inspect", "--format={{.Id}}", "--", &build.tag]).await {
-        Err(why) if !is_plan => {
-            let text = format!("the built image {} cannot be inspected: {why}", build.tag);
-            Err(ApiError::internal(text).hint("nothing was deployed"))
+    let temporary = run(socket, build).await?;
+    let id = match id_of(socket, &temporary).await {
+        Ok(id) if purpose == Purpose::Deploy => {
+            let pin = ImagePin { id, ..ImagePin::default() };
+            let name = pin.name(&build.tag);
+            output(socket, &["image", "tag", "--", &temporary, &name]).await.map(|_| pin.id)
         }
-        id => Ok(id.ok()),
-    }
+        id => id,
+    };
+    untag(socket, &temporary).await;
+    id.map(Some).map_err(|why| {
+        let text = format!("the built image {} cannot be inspected or tagged: {why}", build.tag);
+        ApiError::internal(text).hint("nothing was deployed")
+    })
+}
+
+async fn id_of(socket: Option<&Path>, image: &str) -> Result<String, String> {
+    output(socket, &["image", "inspect", "--format={{.Id}}", "--", image]).await
+}
+
+/// If this fails on a node, its agent removes the tag later, as the private image of no project.
+async fn untag(socket: Option<&Path>, temporary: &str) {
+    drop(output(socket, &["image", "rm", "--no-prune", "--", temporary]).await);
 }
 
 pub(super) async fn output(socket: Option<&Path>, arguments: &[&str]) -> Result<String, String> {
@@ -110,9 +143,14 @@ pub(super) async fn output(socket: Option<&Path>, arguments: &[&str]) -> Result<
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-async fn run(socket: Option<&Path>, build: &Build) -> Result<(), ApiError> {
-    let (what, hint) = match docker(socket, build).await {
-        Ok(status) if status.success() => return Ok(()),
+/// Returns the image's temporary tag.
+async fn run(socket: Option<&Path>, build: &Build) -> Result<String, ApiError> {
+    let number = SysRng
+        .try_next_u64()
+        .map_err(|error| ApiError::internal(format!("cannot generate a tag: {error}")))?;
+    let temporary = format!("{PRIVATE_REGISTRY}/flocker.build/image:{number:016x}");
+    let (what, hint) = match docker(socket, build, &temporary).await {
+        Ok(status) if status.success() => return Ok(temporary),
         Ok(status) => (format!("'docker build' failed ({status})"), "see its output above"),
         Err(error) => (
             format!("cannot run 'docker': {error}"),
@@ -123,12 +161,13 @@ async fn run(socket: Option<&Path>, build: &Build) -> Result<(), ApiError> {
     Err(ApiError::internal(message).hint(hint))
 }
 
-async fn docker(socket: Option<&Path>, build: &Build) -> io::Result<ExitStatus> {
+async fn docker(socket: Option<&Path>, build: &Build, temporary: &str) -> io::Result<ExitStatus> {
     // Builders other than the daemon's would keep the image in their cache. The legacy one lacks the flag.
     let help = output(socket, &["build", "--help"]).await.unwrap_or_default();
     let mut child = command(socket)
         .args(build.arguments.first())
         .args(help.split_whitespace().find(|word| *word == "--load"))
+        .arg(format!("--tag={temporary}"))
         .args(build.arguments.iter().skip(1))
         // They would give the same image another id in every build.
         .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")

@@ -138,7 +138,12 @@ impl Selection {
             // The last two are `--` and the build's context.
             let at = image.arguments.len().saturating_sub(2);
             image.arguments.splice(at..at, flags.iter().cloned());
-            let built = Box::pin(build::image_id(context, &self.0.project.name, &image, false));
+            let built = Box::pin(build::image_id(
+                context,
+                &self.0.project.name,
+                &image,
+                build::Purpose::Build,
+            ));
             unless_interrupted(built, NOTHING_CHANGED).await?;
         }
         Ok(())

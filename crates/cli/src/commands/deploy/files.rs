@@ -110,7 +110,9 @@ async fn upload(client: &Client, id: &BundleId, archive: File, bar: &Bar) -> Res
         if read == 0 {
             return client.bundle(&BundleRequest::Commit(id.clone())).await.map(drop);
         }
-        client.bundle(&BundleRequest::Append { id: id.clone(), offset, data }).await?;
+        if client.bundle(&BundleRequest::Append { id: id.clone(), offset, data }).await?.present {
+            return Ok(());
+        }
         offset += read as u64;
     }
 }

@@ -159,7 +159,7 @@ impl Sender<'_> {
             let found = node.id.as_deref().map(|id| (id, node.created_ms));
             if replaces(&candidate.own, found) && self.is_due(&candidate, &node.architecture) {
                 if !self.is_plan {
-                    upload::send(context, project, local, image).await?;
+                    upload::send(context, project, local, image, image).await?;
                 }
                 sent.push(image.to_owned());
             }

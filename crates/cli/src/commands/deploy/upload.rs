@@ -35,18 +35,19 @@ pub(super) async fn ask(
     answer(session::open(context, &request(project, image, task)).await?, Reply::default()).await
 }
 
-/// Sends an image unless the node has it, and returns its id there.
+/// Sends the local image `source` unless the node has it as `image`, and returns its id there.
 pub(super) async fn send(
     context: &Context,
     project: &Name,
     local: &LocalImages,
+    source: &str,
     image: &str,
 ) -> Result<Option<String>, ApiError> {
     let failed = |why: String| {
         ApiError::internal(format!("cannot send image {image}: {why}")).hint("nothing was deployed")
     };
-    let own = local.identify(image).await.map_err(failed)?.map(|own| own.id);
-    let layers = local.layers_of(image, MAX_LAYER_BYTES).await.map_err(failed)?;
+    let own = local.identify(source).await.map_err(failed)?.map(|own| own.id);
+    let layers = local.layers_of(source, MAX_LAYER_BYTES).await.map_err(failed)?;
     let found = ask(context, project, image, ImageTask::Find(layers.clone())).await?;
     if found.id.is_some() && found.id == own {
         return Ok(own);
@@ -62,7 +63,7 @@ pub(super) async fn send(
             )));
         }
         let mut archive = Box::pin(
-            local.save_without(image, skipped).await.map_err(|it| failed(it.to_string()))?,
+            local.save_without(source, skipped).await.map_err(|it| failed(it.to_string()))?,
         );
         let mut stream = session::open(context, &request(project, image, ImageTask::Load)).await?;
         let (bar, mut sent) = (context.bar(), 0);

@@ -11,12 +11,23 @@ use flocker_tasks::spawn_blocking;
 pub async fn handle(cx: &Context, request: BundleRequest) -> Result<BundleReply, ApiError> {
     require_member(cx)?;
     let store = Arc::clone(&cx.bundles);
-    let done = spawn_blocking(move || match request {
-        BundleRequest::Find(id) => Ok(store.touch(&id)),
-        BundleRequest::Append { id, offset, data } => {
-            store.append(&id, offset, &data).map(|()| false)
+    let turn = match &request {
+        BundleRequest::Find(_) => None,
+        BundleRequest::Append { id, .. } | BundleRequest::Commit(id) => Some(store.turn(id).await),
+    };
+    let done = spawn_blocking(move || {
+        let _turn = turn;
+        match request {
+            BundleRequest::Find(id) => Ok(store.touch(&id)),
+            // Another client has completed it.
+            BundleRequest::Append { id, .. } | BundleRequest::Commit(id) if store.touch(&id) => {
+                Ok(true)
+            }
+            BundleRequest::Append { id, offset, data } => {
+                store.append(&id, offset, &data).map(|()| false)
+            }
+            BundleRequest::Commit(id) => store.commit(&id).map(|()| true),
         }
-        BundleRequest::Commit(id) => store.commit(&id).map(|()| true),
     });
     let present = done.await.map_err(std::io::Error::other).flatten();
     present.map(|present| BundleReply { present }).map_err(|error| {
@@ -25,9 +36,10 @@ pub async fn handle(cx: &Context, request: BundleRequest) -> Result<BundleReply,
     })
 }
 
-/// Refuses a project that refers to files which were not uploaded.
+/// Refuses a project that refers to files which were not uploaded. The others are kept while it waits.
 pub fn check(cx: &Context, storage: &mut Storage) -> Result<(), ApiError> {
-    match storage.local_files().filter_map(|it| it.bundle.clone()).find(|id| !cx.bundles.has(id)) {
+    match storage.local_files().filter_map(|it| it.bundle.clone()).find(|id| !cx.bundles.touch(id))
+    {
         Some(id) => {
             Err(ApiError::new(ErrorCode::BadManifest, format!("bundle {id} was not uploaded"))
                 .hint("upload it to /v1/bundles first"))

@@ -20,7 +20,8 @@ pub(crate) type Fetch = Shared<BoxFuture<'static, Inspected>>;
 /// The fetches that outlast a request, each with the time when it was last asked for. The client repeats its
 /// request until all have ended.
 pub struct Fetches {
-    pub all: Mutex<HashMap<String, (BootTime, Fetch)>>,
+    /// By the fingerprint of the request: the outcome also depends on its login, policy and platform.
+    pub all: Mutex<HashMap<u64, (BootTime, Fetch)>>,
     pub turns: Arc<Semaphore>,
     /// The nodes that failed each probe when a deployment last asked.
     pub(crate) lacking_storage: Mutex<BTreeMap<Probe, Vec<StoreId>>>,

@@ -127,11 +127,31 @@ fn is_same_image(a: &ImagePin, b: &ImagePin) -> bool {
     a.id == b.id || (hash(a).is_some() && hash(a) == hash(b) && a.architecture == b.architecture)
 }
 
+/// The pinned name that the command line has given to the image that it has built.
+pub(super) fn built_name(container: &ContainerSpec) -> Option<String> {
+    let pin = container.pin.as_ref()?;
+    (pin.architecture.is_empty() && !pin.id.is_empty()).then(|| pin.name(&container.image))
+}
+
+/// Lists a built image under its tag, if the build of another project has taken that.
+fn add_build(surveyed: &mut Vec<(String, ImagePin)>, container: &ContainerSpec) {
+    let (Some(name), Some(built)) = (built_name(container), &container.pin) else { return };
+    let under = |name: &str| {
+        let found = surveyed.iter().find(|(own, pin)| own == name && pin.id == built.id);
+        found.map(|(_, pin)| pin.clone())
+    };
+    if let (None, Some(pin)) = (under(&container.image), under(&name)) {
+        surveyed.push((container.image.clone(), pin));
+    }
+}
+
 /// What the live nodes have under a deployment's tags, and under the pinned names of their deployed versions.
 async fn survey(cx: &Context, deployment: &Deployment) -> Vec<(String, ImagePin)> {
     let pins_digests = capabilities::require(cx, Capability::Images).is_ok();
-    let containers = deployment.services.iter().filter_map(|draft| draft.engine.container());
-    let mut images: BTreeSet<_> = containers.map(|container| container.image.clone()).collect();
+    let containers: Vec<&ContainerSpec> =
+        deployment.services.iter().filter_map(|draft| draft.engine.container()).collect();
+    let mut images: BTreeSet<_> =
+        containers.iter().map(|container| container.image.clone()).collect();
     images.retain(|image| pins_digests || !image.contains('@'));
     for container in cx.map_view().services().filter_map(|service| service.spec.engine.container())
     {
@@ -139,11 +159,16 @@ async fn survey(cx: &Context, deployment: &Deployment) -> Vec<(String, ImagePin)
             images.insert(container.pinned_image());
         }
     }
+    images.extend(containers.iter().copied().filter_map(built_name));
     let images = Vec::from_iter(images);
     // Release 0.1 would run the tag all the same, and disagree about what is up to date.
     let nodes = cx.live_peers().into_iter().chain([cx.me]).filter(|_| old_node(cx).is_none());
     let answers = stream::iter(nodes.collect::<Vec<_>>()).map(|node| ask(cx, node, &images, false));
-    answers.buffer_unordered(MAX_NODES_ASKED).concat().await
+    let mut surveyed = answers.buffer_unordered(MAX_NODES_ASKED).concat().await;
+    for container in containers {
+        add_build(&mut surveyed, container);
+    }
+    surveyed
 }
 
 /// The images under a tag. A copy of the deployed one gets the id of its pin, which in another image
@@ -227,13 +252,15 @@ pub(super) async fn pin_with(
         // A pin restarts it, which only a new image justifies.
         let is_exempt = old_node(cx).is_some() || (is_unpinned && !keep_newest(&mut found));
         let has_pulled = flocker_records::pulls::is_pulled_on(&view, container, cx.me);
+        let built = built_name(container);
         container.pin = choose(cx.me, &found, before, container, has_pulled).filter(|_| !is_exempt);
         let Some(pin) = &container.pin else { continue };
         let same = surveyed.iter().filter(|(name, found)| *name == image && found.id == pin.id);
         for node in same.filter_map(|(_, found)| found.source) {
             to_tag.entry(node).or_default().insert(image.clone());
         }
-        if found.iter().any(|own| own.source == Some(cx.me) && !is_same_image(own, pin)) {
+        let differs = |own: &&ImagePin| own.source == Some(cx.me) && !is_same_image(own, pin);
+        if built != Some(pin.name(&image)) && found.iter().any(differs) {
             warnings.insert(format!(
                 "image {image} on {} differs from the deployed one ({}) and is not newer: to \
                  deploy it, give it another tag",

@@ -88,7 +88,9 @@ async fn union(
     is_same_checkout: bool,
 ) -> Result<Option<(BundleId, String)>, ApiError> {
     let store = Arc::clone(&cx.bundles);
+    let turn = store.turn(&new).await;
     let made = spawn_blocking(move || {
+        let _turn = turn;
         if !store.has(&old) {
             return Ok(None);
         }

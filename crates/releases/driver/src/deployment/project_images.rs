@@ -22,10 +22,12 @@ use flocker_plan::image_layout::ImageLayout;
 use flocker_plan::model::Decode as _;
 use flocker_records::images::architecture;
 use flocker_records::pulls;
+use flocker_releases_core::definitions::fingerprint;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
+use super::image_pins::built_name;
 use super::registry_logins::{self, Logins};
 use crate::deployment::fetches::{Fetch, Fetches, Inspected, MAX_FETCHES};
 
@@ -74,7 +76,9 @@ impl Fetches {
         deployment: &Deployment,
         logins: &Logins,
     ) -> Result<Images, Vec<String>> {
-        let begin = |request: InspectImage| {
+        let requests = wanted(cx, deployment, logins);
+        let keys: Vec<u64> = requests.iter().map(fingerprint).collect();
+        let begin = |(request, key): (InspectImage, u64)| {
             let mut all = locked(&self.all);
             let now = cx.now();
             all.retain(|_, (asked, fetch)| fetch.peek().is_none() || now - *asked < KEPT);
@@ -83,18 +87,20 @@ impl Fetches {
             let is_periodic =
                 containers.any(|it| it.image == image && it.options.pull_period().is_some());
             let start = || (now, self.start(cx, request, is_periodic));
-            let (asked, fetch) = all.entry(image.clone()).or_insert_with(start);
+            let (asked, fetch) = all.entry(key).or_insert_with(start);
             *asked = now;
             (image, fetch.clone())
         };
         let (images, fetches): (Vec<String>, Vec<Fetch>) =
-            wanted(cx, deployment, logins).into_iter().map(begin).unzip();
+            requests.into_iter().zip(keys.clone()).map(begin).unzip();
         let Ok(outcomes) = timeout(FETCH_DEADLINE, join_all(fetches.clone())).await else {
             let late = images.into_iter().zip(fetches).filter(|(_, fetch)| fetch.peek().is_none());
             return Err(late.map(|(image, _)| image).collect());
         };
-        locked(&self.all).retain(|image, _| !images.contains(image));
-        Ok(images.into_iter().zip(outcomes).collect())
+        locked(&self.all).retain(|key, _| !keys.contains(key));
+        let mut images: Images = images.into_iter().zip(outcomes).collect();
+        inspect_builds(cx, deployment, &mut images).await;
+        Ok(images)
     }
 
     /// [`require`] for a deployment without a project. Its client cannot wait, so a slow pull passes.
@@ -112,6 +118,13 @@ impl Fetches {
         let cx = Arc::clone(cx);
         let turns = Arc::clone(&self.turns);
         let fetch = async move {
+            // An image that is here does not wait for the pulls of other projects.
+            if request.fetch != Some(PullPolicy::Always) && request.platform.is_none() {
+                let present = InspectImage { fetch: None, ..request.clone() };
+                if let Ok(layout) = own(&cx, &present).await {
+                    return Ok(layout);
+                }
+            }
             let _turn = turns.acquire().await;
             let layout = fetch_anywhere(&cx, &request).await?;
             if request.fetch == Some(PullPolicy::Always) && layout.pull_error.is_none() {
@@ -122,6 +135,20 @@ impl Fetches {
         let fetch = fetch.boxed().shared();
         tasks.spawn(fetch.clone());
         fetch
+    }
+}
+
+/// Takes the layouts of built images from their pinned names, because another build may have taken their tags.
+async fn inspect_builds(cx: &Context, deployment: &Deployment, images: &mut Images) {
+    for draft in &deployment.services {
+        let Some(container) = draft.engine.container() else { continue };
+        let Some(image) = built_name(container) else { continue };
+        let platform = container.options.platform.clone();
+        let request = InspectImage { image, platform, fetch: None, logins: Logins::new() };
+        let built = own(cx, &request).await;
+        if let (Ok(built), Some(Ok(tagged))) = (built, images.get_mut(&container.image)) {
+            *tagged = ImageLayout { pull_error: tagged.pull_error.take(), ..built };
+        }
     }
 }
 
@@ -187,18 +214,16 @@ pub fn own<'a>(cx: &'a Context, request: &'a InspectImage) -> BoxFuture<'a, Insp
         if let Some(policy) = request.fetch {
             options.pull_policy = policy;
             let login = registry_logins::for_image(&request.logins, image);
-            locked(&cx.images.logins).extend(login.map(|login| (image.clone(), login)));
             if policy == PullPolicy::Always {
-                pull_error = images::pull(cx, image, &options).await.err();
+                pull_error = images::pull(cx, image, &options, login.clone()).await.err();
             }
             let deadline = cx.now() + PEER_FETCH_TIMEOUT;
             let fetched = loop {
-                match Box::pin(images::have_as(cx, image, &options)).await {
+                match Box::pin(images::have_as(cx, image, &options, login.clone())).await {
                     Err(ImageError::Busy(_)) if cx.now() < deadline => sleep(BUSY_INTERVAL).await,
                     outcome => break outcome,
                 }
             };
-            locked(&cx.images.logins).remove(image);
             fetched.map_err(|error| error.to_string())?;
         }
         let found = cx.images.local.details(image).await?;

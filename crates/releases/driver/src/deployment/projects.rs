@@ -285,7 +285,11 @@ pub async fn deploy(
         _ => Kind::Deploy,
     };
     let op = operation::begin(cx, Subject::Project(project.clone()), kind, command).await?;
-    let result = Box::pin(deploy_prepared(cx, &op, request, origin, &images)).await;
+    converge::before_release(cx, &project).await;
+    let Some(names) = operation::try_lock_names(cx).await else {
+        return Ok(ReleaseReply::new(postponed(Vec::new()), None));
+    };
+    let result = Box::pin(deploy_prepared(cx, (&op, names), request, origin, &images)).await;
     let release = flocker_releases_core::requested(&cx.map_view(), &project).map(|id| id.number);
     Ok(ReleaseReply::new(op.end(result).await?, release))
 }
@@ -299,7 +303,9 @@ pub async fn deploy_in(
 ) -> Result<ProjectReply, ApiError> {
     match Box::pin(prepare(cx, &mut request, origin)).await? {
         ControlFlow::Continue(images) => {
-            Box::pin(deploy_prepared(cx, op, request, origin, &images)).await
+            converge::before_release(cx, &request.project.name).await;
+            let names = operation::lock_names(cx).await?;
+            Box::pin(deploy_prepared(cx, (op, names), request, origin, &images)).await
         }
         ControlFlow::Break(reply) => Ok(reply),
     }
@@ -342,23 +348,27 @@ pub(super) async fn prepare(
             project_images::require(cx, &trial.deployment, &images).await?;
             Ok(ControlFlow::Continue(images))
         }
-        Err(late) => {
-            let outcome = ProjectOutcome::Fetching(late);
-            let reply = ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome };
-            Ok(ControlFlow::Break(reply))
-        }
+        Err(late) => Ok(ControlFlow::Break(postponed(late))),
     }
 }
 
+/// Asks the client to repeat its request, which waits for these images or else for its turn.
+fn postponed(images: Vec<String>) -> ProjectReply {
+    let outcome = ProjectOutcome::Fetching(images);
+    ProjectReply { services: BTreeMap::new(), notes: Vec::new(), outcome }
+}
+
+/// The operation on the project, and the lock on the cluster's names.
+type Locks<'a> = (&'a Operation, Operation);
+
 async fn deploy_prepared(
     cx: &Arc<ReleaseContext>,
-    op: &Operation,
+    locks: Locks<'_>,
     mut request: ProjectRequest,
     origin: Origin<'_>,
     images: &Images,
 ) -> Result<ProjectReply, ApiError> {
-    converge::before_release(cx, &request.project.name).await;
-    let mut reply = Box::pin(deploy_with(cx, Some(op), &mut request, origin, images)).await?;
+    let mut reply = Box::pin(deploy_with(cx, Some(locks), &mut request, origin, images)).await?;
     if let ProjectOutcome::Deployed(reply) = &mut reply.outcome
         && request.keep_logins
     {
@@ -367,16 +377,16 @@ async fn deploy_prepared(
     Ok(reply)
 }
 
-/// Without an operation it only plans.
+/// Without locks it only plans.
 async fn deploy_with(
     cx: &Arc<ReleaseContext>,
-    op: Option<&Operation>,
+    locks: Option<Locks<'_>>,
     request: &mut ProjectRequest,
     origin: Origin<'_>,
     images: &Images,
 ) -> Result<ProjectReply, ApiError> {
     let Origin { directory, mounts: reported, images: fetched, .. } = origin;
-    let mut names = if op.is_some() { Some(operation::lock_names(cx).await?) } else { None };
+    let (op, mut names) = locks.unzip();
     let setting = Setting::new(cx, request, origin)?;
     let (mesh, last) = (&setting.mesh, setting.history.as_ref());
     let kept = project_files::keep_missing(cx, request, directory, mesh, last).await?;
