@@ -107,6 +107,7 @@ pub(crate) async fn build_context(
         stateless: state::stateless::StatelessState::new(state_dir, data_peers.clone()),
         readiness: readiness::Readiness::default(),
         runs: state::runs::Runs::default(),
+        trials: state::trials::Trials::default(),
         turns: state::turns::Turns::default(),
         update_failures: state::update_failures::UpdateFailures::default(),
         kept_layers: Mutex::default(),

@@ -49,6 +49,7 @@ pub mod rpc_client;
 pub mod sessions;
 pub(crate) mod succession;
 pub mod takeover;
+pub mod trials;
 mod waiting;
 
 use crate::context::routes::{Routes, Serving};
@@ -77,6 +78,7 @@ use crate::state::readiness::{Admitted, Readiness};
 use crate::state::replacement::Replacement;
 use crate::state::runs::Runs;
 use crate::state::stateless::StatelessState;
+use crate::state::trials::Trials;
 use crate::state::turns::Turns;
 use crate::state::update_failures::UpdateFailures;
 use crate::state::verification::VerificationState;
@@ -169,6 +171,7 @@ pub struct ServiceState {
     pub stateless: StatelessState,
     pub readiness: Readiness,
     pub runs: Runs,
+    pub trials: Trials,
     pub turns: Turns,
     pub update_failures: UpdateFailures,
     /// Until when a service's idle writable layers are kept, wherever it runs.

@@ -28,6 +28,7 @@ pub mod runs;
 pub mod snapshot_names;
 pub(crate) mod space;
 pub mod stateless;
+pub mod trials;
 pub mod turns;
 pub mod update_failures;
 pub mod verification;

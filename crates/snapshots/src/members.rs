@@ -1,8 +1,6 @@
 //! Rolls back or removes some members of a volume group, and leaves the others as they are. The
 //! group's previous state is kept as a branch.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
 use flocker_agent::catalog::browse::{Found, open, with_tree};
@@ -12,20 +10,20 @@ use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::{AddedRequest, ResetMembers};
 use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Permit;
-use flocker_agent::volume::log_directory;
+use flocker_agent::volume::set_back::{self, backup_name};
 use flocker_api::{ApiError, ErrorCode, Progress, VolumeChanged};
 use flocker_base::Name;
 use flocker_engine::layout;
 use flocker_gossip::model::VolumeSpec;
 use flocker_records::groups;
-use flocker_replicate::{BackendError, tree};
+use flocker_replicate::BackendError;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::changed;
 use crate::context::SnapshotContext;
 use crate::operations::{self, StepReporter, blocking, leads, spec};
-use crate::restore::{backup_name, branch_and_return, skipped, while_stopped};
+use crate::restore::{of_step, skipped, while_stopped};
 use crate::volumes::report;
 
 fn listed(members: &[Name], group: &Name) -> String {
@@ -142,13 +140,9 @@ async fn replace(
     permit: Permit,
 ) -> Result<VolumeChanged, ApiError> {
     let (id, name) = (volume.id, &volume.name);
-    let taken = Box::pin(cx.replicator.snapshot_as_is(id)).await;
-    taken.map_err(|error| ApiError::internal(format!("cannot snapshot {name}: {error}")))?;
-    let newest = blocking(cx, move |backend| Ok(backend.list(id)?.pop())).await?;
-    let Some(newest) = newest else { return Ok(changed(name, format!("volume {name} is empty"))) };
-    // A rollback to the present state changes no file, and makes the branch.
-    let (_, kept) = branch_and_return(cx, volume, newest.guid, &permit).await?;
-    log_directory::join(cx, id).await.map_err(|error| ApiError::internal(error.to_string()))?;
+    leads(cx, volume)?;
+    let kept = Box::pin(set_back::branch(cx, id, &permit)).await.map_err(of_step)?;
+    let Some(kept) = kept else { return Ok(changed(name, format!("volume {name} is empty"))) };
     let done = if from.is_some() { "rolled back" } else { "removed" };
     let text = format!(
         "{} was {done}; its previous state is kept as branch {kept}",
@@ -170,16 +164,9 @@ async fn replace(
             }
             return Ok(0);
         };
-        let (tree, mut left_out) = (open(&all, &runtime, id, snapshot, &holders)?, 0);
+        let tree = open(&all, &runtime, id, snapshot, &holders)?;
         let may = || all.holds(id).map(drop).ok_or(BackendError::NotWritable(id));
-        for member in &members {
-            let restored = tree::restore(&*tree, member.as_str().as_bytes(), &live, &aside, &may)?;
-            if let Some(replaced) = restored.kept {
-                layout::discard(&live, &live.join(OsStr::from_bytes(&replaced))).map_err(failed)?;
-            }
-            left_out += restored.copied.left_out;
-        }
-        Ok(left_out)
+        set_back::restore_members(&*tree, &members, &live, &aside, &may)
     });
     let warnings = skipped(left_out.await.map_err(|error| {
         error.hint(format!("the previous state is kept as branch {kept}; repeat the command"))

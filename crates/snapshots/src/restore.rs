@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_agent::catalog::selector::format_time;
 use flocker_agent::context::Context;
+use flocker_agent::context::error::{StepError, of_backend};
 use flocker_agent::service::{gate, pairs, updates};
 use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Intent, Permit};
 use flocker_agent::volume::rewinds;
+use flocker_agent::volume::set_back::{backup_name, branch_and_return};
 use flocker_agent::volume::{log_directory, services};
 use flocker_api::{ApiError, ErrorCode, VolumeChanged};
 use flocker_base::VolumeId;
@@ -19,7 +20,7 @@ use flocker_engine::layout;
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_protocol::exchange::plan::JOURNAL_SUFFIXES;
 use flocker_records::{groups, restores};
-use flocker_replicate::{BackendError, BranchInfo, FolderTree, Guid, Keep, tree};
+use flocker_replicate::{BackendError, FolderTree, Guid, tree};
 
 use crate::changed;
 use crate::operations::{StepReporter, blocking, leads, spec};
@@ -103,7 +104,8 @@ pub(crate) async fn rollback(
     let volume = &spec(cx, volume)?;
     let name = &volume.name;
     let change = |permit| async move {
-        let (head, kept) = branch_and_return(cx, volume, to, &permit).await?;
+        leads(cx, volume)?;
+        let (head, kept) = branch_and_return(cx, volume.id, to, &permit).await.map_err(of_step)?;
         if restores::awaits_restore(&cx.map_view(), volume.id) {
             // The user has given the restore up.
             flocker_agent::context::edits::store(cx, vec![restores::end_restore(volume.id)])
@@ -111,7 +113,11 @@ pub(crate) async fn rollback(
         }
         let text =
             format!("volume {name} was rolled back; its previous state is kept as branch {kept}");
-        Ok(VolumeChanged { snapshot: Some(head), kept: Some(kept), ..changed(name, text) })
+        Ok(VolumeChanged {
+            snapshot: Some(head.to_string()),
+            kept: Some(kept),
+            ..changed(name, text)
+        })
     };
     let done = while_stopped(cx, volume, format!("roll back {name}"), true, told, change).await?;
     cx.events.add(
@@ -123,36 +129,15 @@ pub(crate) async fn rollback(
     Ok(done)
 }
 
-/// Keeps the volume's state as a branch, and returns the volume to a snapshot. Returns the new
-/// snapshot and the branch.
-pub(crate) async fn branch_and_return(
-    cx: &Arc<Context>,
-    volume: &VolumeSpec,
-    to: Guid,
-    _permit: &Permit,
-) -> Result<(String, String), ApiError> {
-    let keep = Keep {
-        name: backup_name(cx),
-        epoch: leads(cx, volume)?,
-        now: cx.clock.wall(),
-        guid: cx.guid(),
-    };
-    let (guid, id) = (cx.guid(), volume.id);
-    blocking(cx, move |backend| {
-        let info = backend.rollback(id, to, guid, &keep)?;
-        let branches = backend.branches(id)?;
-        let holds = |branch: &&BranchInfo| {
-            branch.snapshots.iter().any(|snapshot| snapshot.guid == keep.guid)
-        };
-        let kept = branches.iter().find(holds).map_or(keep.name, |branch| branch.name.clone());
-        Ok((info.head.to_string(), kept))
-    })
-    .await
-}
-
-/// The name of what is replaced now.
-pub(crate) fn backup_name(cx: &Context) -> String {
-    format!("before-{}", format_time(cx.clock.wall()).trim_end_matches('Z').replace(':', "-"))
+/// The failure of a change that the volume's controller can also make.
+pub(crate) fn of_step(error: StepError) -> ApiError {
+    match error {
+        StepError::Backend(error) => of_backend(&error),
+        StepError::Replicate(error) => {
+            ApiError::internal(format!("cannot take a snapshot: {error}"))
+        }
+        other => ApiError::internal(other.to_string()),
+    }
 }
 
 /// Restores a file or directory. A container keeps seeing the directory that it has mounted, whatever

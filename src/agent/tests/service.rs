@@ -9,5 +9,6 @@ mod monitor;
 mod resizing;
 mod saving;
 mod stateless_executor;
+mod trials;
 mod turns;
 mod updates;

@@ -115,6 +115,7 @@ impl Agent {
         scrub::spawn(supervisor, cx);
         service::spawn(supervisor, cx);
         volume::one_off::spawn(supervisor, cx);
+        volume::trials::spawn(supervisor, cx);
         endpoint::spawn(supervisor, cx);
         self.spawn("operations", resumption::run);
     }

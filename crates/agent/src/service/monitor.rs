@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::startup::Start;
 use super::work::Observer;
-use crate::context::Context;
+use crate::context::{Context, trials};
 use crate::state;
 
 /// A task for each instance, by its id, its process and its start.
@@ -204,6 +204,11 @@ pub fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command
         Command::Publish(condition) => {
             if condition.is_healthy() {
                 cx.events.resolve_failures(service.id);
+            }
+            // A member's check also fails when its peers do.
+            let is_member = service.options().ensemble().is_some();
+            if condition.is_healthy() || (is_member && condition.is_routable) {
+                trials::note(cx, service, |trial| trial.was_ready = true);
             }
             publish(cx, instance, condition);
         }

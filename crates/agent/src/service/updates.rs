@@ -1,5 +1,5 @@
 //! Watches the updates of services. The node that runs the first new instance decides whether an update
-//! has succeeded, and rolls it back if it has failed. [`super::monitor`] judges the instance.
+//! has succeeded, and rolls it back if it has failed. [`super::monitor`] judges the instance, and `volume::trials` its data.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use flocker_gossip::model::{
     FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
 };
 use flocker_records::lifecycle::{self, Phase};
+use flocker_records::trials::{self, Trial};
 use flocker_records::updates::{self, Pending};
 use flocker_records::{groups, saved_secrets};
 use flocker_replicate::Guid;
@@ -27,6 +28,7 @@ use crate::context::capabilities::{self, Capability};
 use crate::context::error::StepError;
 use crate::state::events::About;
 use crate::state::stateless::{definition, id_of};
+use crate::state::trials::Request;
 use crate::state::{operation_records, snapshot_names};
 
 /// The interval at which a pending update looks at Docker.
@@ -80,6 +82,15 @@ pub fn keep_snapshots(cx: &Context, view: &MapView) {
             kept.entry(volume).or_default().push(id);
         }
     }
+    for service in view.services().map(|listed| &listed.spec) {
+        let trial = trials::newest(view, service).filter(|(_, trial)| trial.needs_base());
+        if let Some((volume, (_, trial))) = service.volume_id().zip(trial) {
+            let own = kept.entry(volume).or_default();
+            if !own.contains(&trial.base) {
+                own.push(trial.base);
+            }
+        }
+    }
     let mut pins = locked(&cx.volumes.pins);
     // The caller's view may be older than the record that has replaced a pin.
     let newest = cx.map_view();
@@ -105,7 +116,9 @@ fn failures(
             }
         };
         let why = stored_failure(why);
-        let text = format!("the update of service {} failed and {what}: {why}", service.name);
+        let data = trials::of_failure(view, service).and_then(|trial| trial.describe());
+        let data = data.map(|clause| format!("; {clause}")).unwrap_or_default();
+        let text = format!("the update of service {} failed and {what}: {why}{data}", service.name);
         Some(((service.id, update.id), service, (kind, text)))
     })
 }
@@ -158,9 +171,15 @@ async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
             {
                 docker_down_at = Some(cx.now());
             }
-            if failure.is_some() && docker_down_at.is_none_or(|at| cx.now() - at >= DOCKER_RECOVERY)
-            {
-                conclude(&cx, id, pending.update, failure);
+            let is_docker_up = docker_down_at.is_none_or(|at| cx.now() - at >= DOCKER_RECOVERY);
+            if let Some(why) = failure.filter(|_| is_docker_up) {
+                let has_run =
+                    trials::newest(&cx.map_view(), service).is_some_and(|(_, it)| it.needs_base());
+                if has_run && pending.policy.failure_action == FailureAction::Rollback {
+                    cx.services.trials.request(Request::Judge { service: id, update, why });
+                } else {
+                    conclude(&cx, id, pending.update, Some(why));
+                }
             }
         }
         drop(tokio::time::timeout(DOCKER_INTERVAL, noted).await);
@@ -170,6 +189,7 @@ async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
 /// An instance of this definition has stayed healthy for long enough.
 pub(super) fn pass(cx: &Context, service: &ServiceSpec) {
     if let Some(pending) = updates::pending(&cx.map_view(), service) {
+        crate::context::trials::note(cx, service, Trial::end);
         conclude(cx, service.id, pending.update, None);
     }
 }
@@ -189,7 +209,7 @@ async fn is_docker_down(cx: &Context, thoroughly: bool) -> bool {
 }
 
 /// Records a verdict. A rollback is part of the same write.
-fn conclude(cx: &Context, id: ServiceId, update: Update, failure: Option<String>) {
+pub(crate) fn conclude(cx: &Context, id: ServiceId, update: Update, failure: Option<String>) {
     let view = cx.map_view();
     let Some(listed) = view.service(&id) else { return };
     let service = &listed.spec;

@@ -31,7 +31,7 @@ fn mounts_root(service: &ServiceSpec) -> bool {
 }
 
 /// If a member of an ensemble is in the way, it restarts in its turn and then makes the change itself.
-fn permit_or_restart(
+pub(super) fn permit_or_restart(
     cx: &Context,
     volume: VolumeId,
     disrupts: impl Fn(ServiceId) -> bool,

@@ -34,7 +34,7 @@ pub mod exchange;
 pub(super) mod quiesce;
 mod scheduler;
 
-use super::{log_directory, members, services, staging};
+use super::{log_directory, members, services, staging, trials};
 use crate::context::placement::hosts;
 use crate::context::{Context, colocation, lookup};
 use crate::service::{bundles, images, progress, stateless};
@@ -292,6 +292,8 @@ impl Slot {
         let (cx, view) = (&self.cx, self.cx.map_view());
         let spec = &view.volume(&volume).ok_or_else(unavailable)?.spec;
         cx.docker_volumes.unused(&cx.name, spec)?;
+        Box::pin(trials::settle(cx, volume)).await.map_err(failed)?;
+        Box::pin(trials::note_writer(cx, &self.service, true)).await.map_err(failed)?;
         let root = live_root(cx, volume).await?;
         members::prepare(cx, spec, &self.service, &root).await.map_err(failed)?;
         log_directory::reconcile(cx, spec).await.map_err(failed)?;

@@ -34,6 +34,9 @@ pub(super) async fn note_promotion(cx: &Context, volume: VolumeId, epoch: Epoch)
 
 /// Records that a command has replaced data, before the volume's services start on it.
 pub async fn note_replacement(cx: &Context, volume: VolumeId) {
+    if let Err(error) = Box::pin(super::trials::end_all(cx, volume)).await {
+        tracing::warn!(%volume, %error, "cannot record that the data of an update was replaced");
+    }
     if let Some(epoch) = cx.holds(volume)
         && !rewinds::dependants(&cx.map_view(), volume).is_empty()
     {

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 
 use super::announce::still_held;
 use super::one_off::quiesce::{freezer, unlisted};
-use super::{emptying, exits, log_directory, members, storage};
+use super::{emptying, exits, log_directory, members, storage, trials};
 use crate::context::error::StepError;
 use crate::context::host_paths::read_only::lacks_files;
 use crate::context::{Context, primaries, sessions};
@@ -164,6 +164,10 @@ async fn start_as(
     folder: PathBuf,
 ) -> Result<(), StepError> {
     let volume = spec.id;
+    if Box::pin(trials::settle(cx, volume)).await? {
+        // The next step finds the directory anew.
+        return Ok(());
+    }
     if !images::await_for(cx, spec, service, epoch).await.map_err(StepError::Image)? {
         return Ok(());
     }
@@ -182,6 +186,8 @@ async fn start_as(
     let folder = if is_deferred { folder } else { changed?.unwrap_or(folder) };
     Box::pin(emptying::if_requested(cx, volume, service, &folder)).await?;
     members::prepare(cx, spec, service, &folder).await?;
+    Box::pin(trials::note_writer(cx, service, false)).await?;
+    Box::pin(trials::begin(cx, service, volume)).await?;
     Box::pin(log_directory::reconcile(cx, spec)).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;

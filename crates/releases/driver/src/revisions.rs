@@ -12,7 +12,7 @@ use flocker_gossip::model::{
 };
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::project::unit;
-use flocker_records::{ensembles, groups, saved_secrets, updates};
+use flocker_records::{ensembles, groups, saved_secrets, trials, updates};
 use flocker_releases_core::spec_diff::{changes, of_service};
 
 /// Before a deployment without a project changes its services: resets their update policies, and dismisses
@@ -41,29 +41,26 @@ pub(crate) fn prepare(cx: &Context, deployment: &Deployment) -> Result<(), ApiEr
 pub fn failed(view: &MapView, service: &ServiceSpec) -> Option<ApiError> {
     let (name, current) = (&service.name, &view.service(&service.id)?.spec);
     let is_paused = updates::pending(view, current).is_some_and(|it| it.failure.is_some());
-    let has_snapshot =
-        || updates::history(view, service.id).last().is_some_and(|it| it.snapshot.id().is_some());
-    let next = match updates::rolled_back(view, current) {
-        None if is_paused => format!("; to roll back: flocker rollback {name}"),
-        None => return None,
-        // The member would forget writes and votes that the others count on.
-        Some(_)
-            if current.volume_id().and_then(|id| ensembles::member_with(view, id)).is_some() =>
-        {
-            String::new()
+    let history = updates::history(view, service.id);
+    let trial = trials::of_failure(view, current);
+    let choices = trial.as_ref().and_then(|trial| trial.choices(current));
+    let mut next = choices.map(|choices| format!("; {choices}")).unwrap_or_default();
+    if updates::rolled_back(view, current).is_some() {
+        // A member would forget writes and votes that the others count on.
+        let can_go_back = history.last().is_some_and(|it| it.snapshot.id().is_some())
+            && current.volume_id().and_then(|id| ensembles::member_with(view, id)).is_none();
+        if can_go_back && updates::ends_with_retry(history) {
+            next = format!(
+                "{next}; to find its data from before the first attempt: flocker rollback {name} --list"
+            );
+        } else if can_go_back && trial.is_none() {
+            next = format!("; to roll its data back too: flocker rollback {name} --data");
         }
-        Some(_)
-            if has_snapshot() && updates::ends_with_retry(updates::history(view, service.id)) =>
-        {
-            format!(
-                "; to find its data from before the first attempt: flocker rollback {name} --list"
-            )
-        }
-        Some(_) if has_snapshot() => {
-            format!("; to roll its data back too: flocker rollback {name} --data")
-        }
-        Some(_) => String::new(),
-    };
+    } else if !is_paused {
+        return None;
+    } else if next.is_empty() {
+        next = format!("; to roll back: flocker rollback {name}");
+    }
     let hint = format!("see why: flocker service logs {name}{next}");
     Some(ApiError::internal(failure(view, service.id)?).hint(hint))
 }

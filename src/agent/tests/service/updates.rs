@@ -250,6 +250,7 @@ async fn retries_of_a_failing_update_keep_the_snapshot_from_before_the_first() {
     for attempt in 1..=4 {
         cluster.up(&file(STATEFUL, "v2", LONG)).await;
         let (node, new) = new_instance(&cluster).await;
+        flocker_agent::context::trials::admit(&node.cx, new.address).await;
         node.write(first.volume, "schema", &format!("damaged {attempt}"));
         node.engine.exit(new.service, 1);
         let error = wait(&cluster).await.expect_err("it failed");
