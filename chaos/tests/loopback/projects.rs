@@ -88,6 +88,7 @@ async fn deploy(mesh: &Mesh, project: &str, word: &str) -> Result<String> {
     command: [python3, -c, {SCRIPT:?}]
     environment: {{WORD: {word}}}
     volumes: ['data:/data']
+    deploy: {{update_config: {{monitor: 200ms}}}}
     x-flocker: {{health: /words, routes: ['http://{project}.chaos']}}
 volumes:
   data:

@@ -16,5 +16,6 @@ mod run_definition;
 mod services;
 mod slow_starts;
 mod spec_diff;
+mod stability;
 mod standalone;
 mod ways_back;

@@ -104,6 +104,8 @@ pub(crate) enum Profile {
 #[derive(Default)]
 pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
+    /// Replaces the default `monitor` in the projects that it deploys.
+    pub(crate) monitor: Option<Duration>,
     isolated: Mutex<BTreeSet<StoreId>>,
     tasks: JoinSet<()>,
     backups: Arc<backup_store::MemoryStore>,

@@ -110,13 +110,13 @@ async fn the_log_of_a_crashed_instance_is_shown_while_none_runs() {
 
 #[tokio::test]
 async fn the_log_of_an_update_that_was_rolled_back_comes_before_that_of_the_old_instance() {
-    let file = |command| {
+    let file = |command, monitor| {
         format!(
-            "services: {{app: {{image: app, command: [{command}], expose: [1], deploy: {{update_config: {{monitor: 1h}}}}}}}}"
+            "services: {{app: {{image: app, command: [{command}], expose: [1], deploy: {{update_config: {{monitor: {monitor}}}}}}}}}"
         )
     };
     let cluster = TestCluster::with_containers(2).await;
-    cluster.up(&file("v1")).await;
+    cluster.up(&file("v1", "0s")).await;
     let wait = async || {
         let services = vec![cluster.nodes[0].service("app").name];
         let request = ServiceRequest::Await { services, within_ms: 60_000 };
@@ -125,7 +125,7 @@ async fn the_log_of_an_update_that_was_rolled_back_comes_before_that_of_the_old_
     wait().await.expect("it runs");
     let (host, old) = cluster.running("app").await;
     host.engine.print(old.service, "serving\n");
-    cluster.up(&file("v2")).await;
+    cluster.up(&file("v2", "1h")).await;
     let new = eventually("a new instance is ready", async || {
         let state = flocker_base::sync::locked(&host.cx.services.stateless.state);
         state.own.iter().find(|(id, it)| **id != old.service && it.is_ready()).map(|(id, _)| *id)

@@ -35,7 +35,9 @@ secrets: {password: {external: true}}
 
 /// Nodes without scheduled backups, which would race with the tests' changes to the repositories.
 async fn start(regions: &[&str]) -> TestCluster {
-    let cluster = TestCluster::in_real_time(regions, Profile::Containers).await;
+    let mut cluster = TestCluster::in_real_time(regions, Profile::Containers).await;
+    // Each restore waits for this long.
+    cluster.monitor = Some(Duration::from_millis(100));
     cluster.stop_task("backups");
     cluster
 }
@@ -114,6 +116,21 @@ async fn contents(cluster: &TestCluster, prefix: &str) -> [String; 3] {
         fs::read_to_string(cluster.mounts(&format!("{prefix}{service}"))[target].join("-[a]*"))
             .unwrap()
     })
+}
+
+#[tokio::test]
+async fn a_restore_waits_until_its_services_have_stayed_up() {
+    const MONITOR: Duration = Duration::from_secs(3);
+    let mut cluster = start(&["test"]).await;
+    cluster.monitor = Some(MONITOR);
+    let (cluster, _location) = shop_on(cluster, SHOP).await;
+    back_up(&cluster, project()).await;
+    let asked = Restore { selection: project(), may_replace: true, ..Restore::default() };
+    restore(&cluster, &asked).await.unwrap();
+    for service in ["db", "web"] {
+        let (node, instance) = cluster.running(service).await;
+        assert!(node.cx.now().saturating_since(instance.started) >= MONITOR, "{service}");
+    }
 }
 
 /// A cluster with backups enabled, whose volumes say "one".

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use flocker_agent::context::lookup;
+use flocker_model::UpdatePolicy;
 use flocker_records::{images, updates};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::UnixListener;
@@ -96,6 +97,11 @@ impl TestCluster {
         change: impl FnOnce(&mut ProjectRequest),
     ) -> Result<ProjectReply, ApiError> {
         let mut request = Self::load(project, file);
+        for policy in request.project.updates.values_mut() {
+            if policy.monitor == UpdatePolicy::default().monitor {
+                policy.monitor = self.monitor.unwrap_or(policy.monitor);
+            }
+        }
         change(&mut request);
         let reply = self.nodes[0].api.deploy_project_from(request, Some(from.to_owned())).await;
         self.converge().await;
