@@ -22,6 +22,8 @@ const STATELESS: &str = "deploy: {replicas: 2, update_config: {CONFIG}}";
 const STATEFUL: &str = "volumes: ['data:/data'], deploy: {update_config: {CONFIG}}";
 /// No update succeeds during a test with this.
 const LONG: &str = "monitor: 1h";
+/// Long enough to crash an update, and short enough to wait for.
+const BRIEF: &str = "monitor: 30s";
 const NONE: &str = "monitor: 0s";
 
 fn file(kind: &str, command: &str, config: &str) -> String {
@@ -92,7 +94,7 @@ async fn an_update_that_dies_soon_is_rolled_back() {
             eventually("every node has the event", has_event).await;
         }
 
-        cluster.up(&file(kind, "v1", LONG)).await;
+        cluster.up(&file(kind, "v1", BRIEF)).await;
         wait(&cluster).await.expect("the failure is dismissed");
         assert!(!warnings(&cluster).await.contains("rolled back"));
     }
@@ -146,7 +148,7 @@ async fn an_update_that_cannot_start_is_rolled_back() {
 async fn a_paused_update_keeps_both_versions_until_it_is_rolled_back() {
     let cluster = deployed(STATELESS).await;
     let before = processes(&cluster).await;
-    cluster.up(&file(STATELESS, "v2", "monitor: 1h, failure_action: pause")).await;
+    cluster.up(&file(STATELESS, "v2", "monitor: 30s, failure_action: pause")).await;
     let (node, new) = new_instance(&cluster).await;
     node.engine.crash(new.service);
     assert!(wait(&cluster).await.expect_err("it failed").message.contains("paused"));
@@ -248,7 +250,7 @@ async fn retries_of_a_failing_update_keep_the_snapshot_from_before_the_first() {
     let (node, first) = cluster.running("app").await;
     node.write(first.volume, "schema", "intact");
     for attempt in 1..=4 {
-        cluster.up(&file(STATEFUL, "v2", LONG)).await;
+        cluster.up(&file(STATEFUL, "v2", BRIEF)).await;
         let (node, new) = new_instance(&cluster).await;
         flocker_agent::context::trials::admit(&node.cx, new.address).await;
         node.write(first.volume, "schema", &format!("damaged {attempt}"));
