@@ -75,6 +75,7 @@ async fn examine(
     found.extend(conflicts::findings(cx, &view));
     flocker_routes::diagnosis::examine_route_rules(cx, found);
     found.extend(flocker_releases::diagnosis::findings(cx, &view));
+    Box::pin(flocker_releases::diagnosis::advice::review(cx, found)).await;
     flocker_moves::diagnosis::examine(cx, found);
     found.extend(flocker_backup::diagnosis::findings(&view, cx.clock.wall()));
     found.extend(flocker_routes::dns::findings(cx));

@@ -86,6 +86,7 @@ pub(crate) async fn build_context(
         storage: storage.kind.clone(),
         host: address::service_address(options.bind),
         started: clock.boot(),
+        lease: options.lease,
         state_directory: state_dir.folder.clone(),
         host_paths: HostPaths::below(platform.host_root.clone()),
     };

@@ -38,6 +38,7 @@ mod groups;
 pub mod host_paths;
 pub mod images;
 pub mod lookup;
+pub mod master_loss;
 pub mod nodes;
 pub mod operation;
 pub mod placement;
@@ -141,6 +142,8 @@ pub struct LocalNode {
     pub host: IpAddr,
     /// When this agent started.
     pub started: BootTime,
+    /// The length of its leases.
+    pub lease: Duration,
     pub state_directory: PathBuf,
     pub host_paths: HostPaths,
 }

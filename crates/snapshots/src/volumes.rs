@@ -9,6 +9,7 @@ use flocker_agent::catalog::inventory;
 use flocker_agent::catalog::selector::{self, Catalog, Known, id};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::{find_volume, master};
+use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::rpc::{Inventory, SnapshotCommand};
 use flocker_api::{
     ApiError, BranchEntry, BranchList, ErrorCode, FilePath, Progress, SnapshotEntry, SnapshotList,
@@ -39,11 +40,12 @@ pub async fn rollback_members(
     dry_run: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
-    let id = find_volume(cx, volume)?.spec.id;
+    let found = find(cx, volume, snapshot).await?;
+    let id = found.volume.spec.id;
     if groups::members(&cx.map_view(), id).keys().all(|member| members.contains(member)) {
-        return rollback(cx, volume, snapshot, dry_run, progress).await;
+        return rollback_whole(cx, volume, &found, dry_run, progress).await;
     }
-    members::roll_back(cx, &find(cx, volume, snapshot).await?, members, dry_run, progress).await
+    members::roll_back(cx, &found, members, dry_run, progress).await
 }
 
 pub fn fits(wanted: &VolumePolicy) -> Result<(), ApiError> {
@@ -135,6 +137,22 @@ pub async fn restore(
     dry_run: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
+    let masters = MasterWatch::new(cx, vec![found.volume.spec.id]);
+    let advice = format!("repeat the command with snapshot {}", id(&found.snapshot.info.guid));
+    match Box::pin(restore_path(cx, found, path, into, dry_run, progress)).await {
+        Err(error) => Err(masters.advise(cx, error, &advice).await),
+        done => done,
+    }
+}
+
+async fn restore_path(
+    cx: &Arc<SnapshotContext>,
+    found: Found,
+    path: FilePath,
+    into: Option<PathBuf>,
+    dry_run: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
     let (name, volume) = (found.volume.spec.name.clone(), found.volume.spec.id);
     let path = path.as_bytes().to_vec();
     let asked = path.clone();
@@ -188,9 +206,29 @@ pub async fn rollback(
     progress: &mpsc::Sender<Progress>,
 ) -> Result<VolumeChanged, ApiError> {
     let found = find(cx, volume, snapshot).await?;
+    let masters = MasterWatch::new(cx, vec![found.volume.spec.id]);
+    let snapshot = id(&found.snapshot.info.guid);
+    let advice =
+        format!("to continue: flocker snapshot rollback /{} {snapshot}", found.volume.name);
+    match rollback_whole(cx, volume, &found, dry_run, progress).await {
+        Err(error) => Err(masters.advise(cx, error, &advice).await),
+        done => done,
+    }
+}
+
+async fn rollback_whole(
+    cx: &Arc<SnapshotContext>,
+    volume: &Name,
+    found: &Found,
+    dry_run: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<VolumeChanged, ApiError> {
     let id = found.volume.spec.id;
     let master = master(cx, id)?;
     let name = found.snapshot.name();
+    if let Some(master) = &found.unheard {
+        return Err(selector::not_listed(master, volume));
+    }
     if !found.snapshot.nodes.contains(&master) {
         let text =
             format!("{}, the master of {volume}, has no snapshot {name}", cx.name_of(master));
@@ -206,7 +244,7 @@ pub async fn rollback(
         return Ok(found.annotate(VolumeChanged { dry_run, snapshot, ..changed(volume, text) }));
     }
     let order = SnapshotCommand::Rollback { volume: id, to: found.snapshot.info.guid };
-    Ok(report(&found, operations::run_on(cx, master, order, progress).await?))
+    Ok(report(found, operations::run_on(cx, master, order, progress).await?))
 }
 
 /// Adds the snapshot that was chosen to the result of a command, which may have run without a plan.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::Context;
+use flocker_agent::context::master_loss::unless_down;
 use flocker_agent::volume::staging;
 use flocker_api::{ApiError, Duplex, ErrorCode};
 use flocker_base::{StoreId, VolumeId};
@@ -152,7 +153,8 @@ async fn replicate(cx: &Context, volume: VolumeId) -> Vec<String> {
     let send = async |to: StoreId| {
         let why = if cx.is_live(to) {
             let sent = Box::pin(cx.replicator.bring_up_to_date(volume, to, REPLICATE_TIMEOUT));
-            sent.await.err()?.to_string()
+            let sent = async { sent.await.map_err(|error| ApiError::internal(error.to_string())) };
+            unless_down(cx, to, sent).await.err()?.message
         } else {
             "the node is down".to_owned()
         };

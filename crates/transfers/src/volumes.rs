@@ -2,6 +2,7 @@
 
 use flocker_agent::catalog::browse::find;
 use flocker_agent::context::lookup::{find_volume, require_member};
+use flocker_agent::context::master_loss::MasterWatch;
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::Name;
 use flocker_protocol::messages::{
@@ -13,6 +14,8 @@ use flocker_replicate::transfer::Totals;
 use crate::{
     ANSWER_TIMEOUT, CLIENT, Coordinator, Site, WORK_TIMEOUT, ask_node, master, shortcomings, unless,
 };
+
+const REPEAT: &str = "repeat the command";
 
 impl Coordinator {
     /// Finds the machine of a location. The agent acts for a client on its own machine: it has root's rights.
@@ -63,6 +66,7 @@ impl Coordinator {
         let listed = find_volume(&self.cx, volume)?;
         let (id, (site, shown)) = (listed.spec.id, self.locate(&from).await?);
         let source = self.open(site).await?;
+        let masters = MasterWatch::new(&self.cx, vec![id]);
         let target = self.open(Site::Node(master(&self.cx, id)?)).await?;
         let received = unless(self.abandoned.clone(), async {
             let measure =
@@ -82,10 +86,14 @@ impl Coordinator {
             Err(error) => {
                 // If the master is out of reach, it cleans up by itself.
                 drop(self.links[target].ask(VolumeCommand::Abort, WORK_TIMEOUT).await);
+                let error = masters.advise(&self.cx, error, REPEAT).await;
                 return Err(with_hint(error, "nothing was imported"));
             }
         };
-        let kept = self.links[target].ask(VolumeCommand::Commit, WORK_TIMEOUT).await?;
+        let kept = match self.links[target].ask(VolumeCommand::Commit, WORK_TIMEOUT).await {
+            Ok(kept) => kept,
+            Err(error) => return Err(masters.advise(&self.cx, error, REPEAT).await),
+        };
         self.user.warn(shortcomings(&shown, sent, written)).await;
         let (volume, Totals { files, bytes, .. }) = (listed.spec.name.clone(), written);
         Ok(Transferred { volume, member, place: shown, files, bytes, head: None, kept })

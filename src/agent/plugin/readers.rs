@@ -211,7 +211,7 @@ async fn snapshot(cx: &Arc<Context>, target: &Target) -> Result<Found, ApiError>
     let unfilled = || ApiError::not_found(format!("volume {name} has not been filled yet"));
     let newest = blocking(cx, move |backend| Ok(backend.list(id)?.pop())).await?;
     let snapshot = Known { info: newest.ok_or_else(unfilled)?, nodes: vec![cx.me], branch: None };
-    let found = Found { volume, snapshot, timing: Timing::default() };
+    let found = Found { volume, snapshot, timing: Timing::default(), unheard: None };
     let top = target.directory.as_ref().map(ToString::to_string).unwrap_or_default();
     let is_filled = with_tree(cx, &found, move |tree| {
         Ok(tree.look(INCOMPLETE.as_bytes())?.is_none()

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flocker_api::{
@@ -30,6 +31,9 @@ const MAX_ENTRIES: usize = 10_000;
 const PIECES: usize = 8;
 /// Bytes of a piece.
 const PIECE: usize = 128 * 1024;
+/// How often the nodes are asked for a snapshot while the answer of one is missing.
+const MAX_ATTEMPTS: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A snapshot of a volume, and who has it.
 #[derive(Clone)]
@@ -37,6 +41,8 @@ pub struct Found {
     pub volume: Arc<Listed<VolumeSpec>>,
     pub snapshot: Known,
     pub timing: Timing,
+    /// The master, if it is live and has not said whether it has the snapshot.
+    pub unheard: Option<Name>,
 }
 
 impl Found {
@@ -55,9 +61,18 @@ impl Found {
 
 pub async fn find(cx: &Arc<Context>, volume: &Name, snapshot: &str) -> Result<Found, ApiError> {
     let volume = find_volume(cx, volume)?;
-    let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
-    let (snapshot, timing) = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall())?;
-    Ok(Found { volume, snapshot, timing })
+    let mut attempts = 1;
+    loop {
+        let (catalog, _) = inventory::gather(cx, volume.spec.id).await;
+        let chosen = choose(snapshot, &volume.spec.name, &catalog, cx.clock.wall());
+        let is_certain = catalog.unheard.is_none() && (chosen.is_ok() || catalog.late.is_empty());
+        if is_certain || attempts == MAX_ATTEMPTS {
+            let (snapshot, timing) = chosen?;
+            return Ok(Found { volume, snapshot, timing, unheard: catalog.unheard });
+        }
+        attempts += 1;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Opens a snapshot in the layout that its volume has now. Blocks.
@@ -137,7 +152,7 @@ pub async fn diff(
         changed: Totals::default(),
         warnings: timing.warning.iter().cloned().chain(new_timing.warning).collect(),
     };
-    let found = Found { volume: spec, snapshot: old, timing };
+    let found = Found { volume: spec, snapshot: old, timing, unheard: catalog.unheard };
     let (all, runtime, id) = (Arc::clone(cx), Handle::current(), found.volume.spec.id);
     with_tree(cx, &found, move |old| {
         let new = open(&all, &runtime, id, new.info.guid, &new.nodes)?;

@@ -1,5 +1,5 @@
 //! Collects every live node's snapshots of a volume into one catalog. A node that does not answer
-//! in time is left out.
+//! in time is left out, and the catalog says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -152,6 +152,8 @@ pub async fn gather(cx: &Arc<Context>, volume: VolumeId) -> (Catalog, Vec<(Store
     let silent = view.volume(&volume).map_or_else(Vec::new, |listed| {
         silent(replica_nodes(&listed.spec, cx.placement(volume).as_ref()), &answered)
     });
+    let late = silent.iter().filter(|node| cx.is_live(**node));
+    let late = late.map(|node| cx.name_of(*node)).collect();
     let master = lookup::master(cx, volume).ok();
     let unheard = master.filter(|it| !answered.contains(it) && cx.is_live(*it));
     let unheard = unheard.map(|it| cx.name_of(it));
@@ -160,7 +162,7 @@ pub async fn gather(cx: &Arc<Context>, volume: VolumeId) -> (Catalog, Vec<(Store
     let may_lag = master.is_none_or(|master| !answered.contains(&master) || is_failing(master));
     let (line, names) = (line.into_values().collect(), snapshot_names::of(&view, volume));
     let scale = view.volume(&volume).map(|listed| scale_of(&listed.spec)).unwrap_or_default();
-    (Catalog { line, branches, silent, unheard, may_lag, names, scale }, holders)
+    (Catalog { line, branches, silent, late, unheard, may_lag, names, scale }, holders)
 }
 
 /// Those of these nodes that did not answer.

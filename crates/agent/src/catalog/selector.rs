@@ -25,6 +25,8 @@ pub struct Catalog {
     pub branches: Vec<(StoreId, BranchInventory)>,
     /// Nodes that are to have a copy and did not say what they have.
     pub silent: Vec<StoreId>,
+    /// Those of them that are live. They may have any snapshot that the catalog lacks.
+    pub late: Vec<Name>,
     /// The volume's master, if it lives and did not say what it has: it alone knows the newest.
     pub unheard: Option<Name>,
     /// Whether the volume may have changed since its newest snapshot: its master is down, or fails to take one.
@@ -72,8 +74,26 @@ pub struct Timing {
 ///
 /// # Errors
 /// [`ErrorCode::NotFound`] if there is none, [`ErrorCode::Usage`] if the text says nothing, fits
-/// several or is a time in the future.
+/// several or is a time in the future, and [`ErrorCode::Busy`] if a live node that may have it has not answered.
 pub fn choose(
+    text: &str,
+    volume: &Name,
+    catalog: &Catalog,
+    now: WallTime,
+) -> Result<(Known, Timing), ApiError> {
+    choose_among_listed(text, volume, catalog, now).map_err(|error| match catalog.late.first() {
+        Some(node) if error.code == ErrorCode::NotFound => not_listed(node, volume),
+        _ => error,
+    })
+}
+
+/// The error that takes the place of "not found" while a node has not said what it has.
+pub fn not_listed(node: &Name, volume: &Name) -> ApiError {
+    let text = format!("{node} did not list its snapshots of {volume} in time");
+    ApiError::new(ErrorCode::Busy, text).hint("try again in a moment")
+}
+
+fn choose_among_listed(
     text: &str,
     volume: &Name,
     catalog: &Catalog,
@@ -211,6 +231,10 @@ fn by_id(text: &str, volume: &Name, catalog: &Catalog) -> Result<Known, ApiError
     let is_id = (MIN_ID..=32).contains(&text.len())
         && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     if !is_id {
+        // It may be the name of a branch there.
+        if let Some(node) = catalog.late.first() {
+            return Err(not_listed(node, volume));
+        }
         let shown: String =
             text.chars().take(60).map(|c| if c.is_control() { '?' } else { c }).collect();
         let text = format!(
@@ -370,6 +394,18 @@ mod tests {
             let busy = found.err().is_none_or(|error| error.code == ErrorCode::Busy);
             assert!(busy && choose(text, &volume(), &self::catalog(), now).is_ok(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_live_node_that_has_not_answered_is_not_taken_to_lack_a_snapshot() {
+        let now = WallTime::from_millis(TEN_FIFTEEN + 100_000);
+        let late = vec![Name::new("eu-1").expect("a name")];
+        let catalog = Catalog { late, names: vec![("good".to_owned(), [0xff; 16])], ..catalog() };
+        let code = |text| choose(text, &volume(), &catalog, now).err().map(|error| error.code);
+        for text in ["good", "ffff", "3/9", "1h ago", "tail-eu-1-3"] {
+            assert_eq!(code(text), Some(ErrorCode::Busy), "{text}");
+        }
+        assert_eq!(code("3/2"), None);
     }
 
     #[test]

@@ -181,6 +181,16 @@ impl Operation {
         Box::pin(self.store(record, verdicts)).await
     }
 
+    /// Fails unless this node is sure that it still drives the operation. A majority that has lost sight of it
+    /// may have finished the work, which must then not be repeated.
+    pub(super) async fn confirm(&self) -> Result<(), ApiError> {
+        if Box::pin(barrier::reaches_half(&self.cx)).await && !self.is_superseded() {
+            return Ok(());
+        }
+        let text = format!("another node may have taken over the {}", self.record().title());
+        Err(ApiError::new(ErrorCode::Fenced, text).hint("see 'flocker status' on another node"))
+    }
+
     /// Runs the operation's last work, which starts services and waits for them. Another operation can
     /// preempt it: the work is then dropped, and `None` is returned.
     pub async fn unless_preempted<T>(&self, work: impl Future<Output = T>) -> Option<T> {

@@ -9,6 +9,7 @@ use flocker_base::StoreId;
 use tokio::sync::mpsc;
 
 use super::Context;
+use super::master_loss::{is_down, unless_down};
 use super::rpc_client::{call_peer, unexpected_reply};
 use crate::rpc::{Reply, Request};
 use crate::state::operations::{OperationLog, Outcome};
@@ -16,8 +17,8 @@ use crate::state::operations::{OperationLog, Outcome};
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between the first two requests to another node.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// How many requests in a row may fail.
-const MAX_FAILURES: u32 = 100;
+/// How much longer than a lease the requests to a node may fail while it seems to be live.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of a kind of operation, with the messages that ask another node for it.
 pub trait Followed: Clone + Send + 'static {
@@ -73,30 +74,30 @@ pub async fn follow<T: Followed>(
 ) -> Result<T, ApiError> {
     let mut changes = log.changes();
     let mut from = 0_u32;
-    let mut failures = 0;
+    let mut failing_since = None;
     let mut pause = FIRST_PAUSE;
     loop {
         let (lines, outcome) = if node == cx.me {
             let unknown = || ApiError::not_found(format!("no such {}", T::NOUN));
             log.watch(operation, from).ok_or_else(unknown)?
         } else {
-            match call_peer(cx, node, &T::request(operation, from), RPC_TIMEOUT).await {
+            let request = T::request(operation, from);
+            match unless_down(cx, node, Box::pin(call_peer(cx, node, &request, RPC_TIMEOUT))).await
+            {
                 Ok(reply) => {
-                    failures = 0;
+                    failing_since = None;
                     T::read(reply)?
                 }
                 // That code would say that nothing has changed.
                 Err(error) if error.code == ErrorCode::NotFound => {
-                    let (node, noun) = (cx.name_of(node), T::NOUN);
-                    let text = format!(
-                        "{node} has restarted during the {noun}, which may have had its effect"
-                    );
-                    return Err(ApiError::internal(text).hint("see flocker status"));
+                    return Err(unknown_outcome::<T>(cx, node, "has restarted"));
                 }
                 Err(error) => {
-                    failures += 1;
-                    if failures >= MAX_FAILURES {
-                        return Err(error);
+                    let since = *failing_since.get_or_insert_with(|| cx.now());
+                    let silence = cx.now().saturating_since(since);
+                    if is_down(cx, node) || silence >= cx.node.lease + SILENCE_TIMEOUT {
+                        tracing::debug!(%node, %error, "cannot follow an operation");
+                        return Err(unknown_outcome::<T>(cx, node, "has stopped responding"));
                     }
                     (Vec::new(), None)
                 }
@@ -117,4 +118,10 @@ pub async fn follow<T: Followed>(
             pause = (pause * 9 / 8).min(T::MAX_PAUSE);
         }
     }
+}
+
+fn unknown_outcome<T: Followed>(cx: &Context, node: StoreId, event: &str) -> ApiError {
+    let node = cx.name_of(node);
+    let text = format!("{node} {event} during the {}, which may have had its effect", T::NOUN);
+    ApiError::internal(text).hint("see flocker status")
 }

@@ -11,6 +11,7 @@ use flocker_records::{ensembles, updates};
 
 use super::turns;
 use crate::context::capabilities::{self, Capability};
+use crate::context::master_loss::unless_down;
 use crate::context::rpc_client::call_peer;
 use crate::context::{Context, lookup};
 use crate::rpc::AddedRequest;
@@ -183,7 +184,8 @@ pub async fn ask_ahead(cx: &Context, volume: VolumeId, takes_turn: bool) -> Resu
         Some(master) if capabilities::lacks(cx, master, Capability::Gate) => Ok(()),
         Some(master) => {
             let request = AddedRequest::MayReplaceData { volume, takes_turn };
-            call_peer(cx, master, &request, RPC_TIMEOUT).await.map(drop)
+            let asked = Box::pin(call_peer(cx, master, &request, RPC_TIMEOUT));
+            unless_down(cx, master, asked).await.map(drop)
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Sends edits of a volume or its service to the volume's master, which orders them. An edit that
 //! cannot be delivered is stored and retried; a refused one is kept until the operator drops it. An
-//! edit never overwrites another that its author did not see.
+//! edit never overwrites another that its author did not see, and never waits for a node that was removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 pub mod starts;
 
-use crate::context::Context;
 use crate::context::capabilities::{Capability, lacks};
 use crate::context::error::of_map;
 use crate::context::rpc_client::call_peer;
+use crate::context::{Context, barrier};
 use crate::rpc::{AddedRequest, Reply, Request};
 use crate::service::updates;
 
@@ -177,6 +177,7 @@ pub async fn look(cx: &Context) -> Result<(), MapError> {
             cx.map.refuse_pending(number, "the record no longer exists".to_owned())?;
             continue;
         };
+        let is_orphan = !waits.contains(&volume) && is_orphaned(cx, volume).await;
         let seen = starts::seen_by(cx, number, &edit.amendment);
         let rest =
             starts::remainder(&cx.map_view(), edit.amendment.clone(), seen.unwrap_or(u64::MAX));
@@ -188,7 +189,9 @@ pub async fn look(cx: &Context) -> Result<(), MapError> {
         if waits.contains(&volume) {
             continue;
         }
-        match send(cx, volume, &amendment, seen).await {
+        let sent =
+            if is_orphan { make(cx, amendment) } else { send(cx, volume, &amendment, seen).await };
+        match sent {
             Ok(()) => made(cx, number, edit)?,
             Err(NotMade::Later(_)) => drop(waits.insert(volume)),
             Err(NotMade::Refused(why)) => {
@@ -198,6 +201,12 @@ pub async fn look(cx: &Context) -> Result<(), MapError> {
         }
     }
     Ok(())
+}
+
+/// Whether the volume's master was removed, and the other nodes know of no successor either. It may never have one.
+async fn is_orphaned(cx: &Context, volume: VolumeId) -> bool {
+    let has_lost_master = || matches!(place_of(cx, volume), Place::There(master) if is_removed(&cx.map_view(), master));
+    has_lost_master() && Box::pin(barrier::reaches_half(cx)).await && has_lost_master()
 }
 
 fn made(cx: &Context, number: u64, edit: &Pending) -> Result<(), MapError> {
@@ -234,16 +243,12 @@ pub async fn send(
     amendment: &Amendment,
     starts: Option<u64>,
 ) -> Result<(), NotMade> {
-    let is_trashed = || cx.map_view().volume(&volume).is_some_and(|own| own.policy.trash.is_some());
     match place_of(cx, volume) {
         Place::Here => make(cx, amendment.clone()),
         Place::Nowhere(why) => Err(NotMade::Later(why)),
         // The volume may have no replica left, and then never has a master again.
         Place::There(master) if is_removed(&cx.map_view(), master) && needs_no_data(amendment) => {
             make(cx, amendment.clone())
-        }
-        Place::There(master) if is_removed(&cx.map_view(), master) && is_trashed() => {
-            Err(NotMade::Refused("the volume and its master were removed".to_owned()))
         }
         Place::There(master) if !cx.is_live(master) => {
             let why = format!("its master {} is not responding", cx.name_of(master));
@@ -268,13 +273,12 @@ pub async fn send(
     }
 }
 
-/// Whether it deletes a service, gives one another volume, or moves a volume into or out of the trash.
+/// Whether it deletes a service, gives one another volume, or changes the record of a volume.
 fn needs_no_data(amendment: &Amendment) -> bool {
-    let volumes = [amendment.seen::<VolumeSpec>(), amendment.wanted::<VolumeSpec>()];
     let services = amendment.seen::<ServiceSpec>().zip(amendment.wanted::<ServiceSpec>());
     amendment.deletes()
         || services.is_some_and(|(old, new)| old.volume_id() != new.volume_id())
-        || volumes.iter().flatten().any(|volume| volume.policy.trash.is_some())
+        || amendment.key().kind() == Kind::VOLUME
 }
 
 fn place_of(cx: &Context, volume: VolumeId) -> Place {

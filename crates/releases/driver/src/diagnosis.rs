@@ -12,6 +12,8 @@ use flocker_records::restores::awaits_restore;
 use flocker_releases_core::target::Target;
 use flocker_releases_core::{Cause, Release, held, passes, unfinished};
 
+pub mod advice;
+
 /// For so long, a new release is shown only as an operation.
 const FIRST_PASS: Duration = Duration::from_secs(30);
 

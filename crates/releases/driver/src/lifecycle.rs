@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flocker_agent::context::master_loss::unless_stranded;
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::context::{Context, barrier};
 use flocker_agent::state::operation_records::{Kind, Subject};
@@ -74,7 +75,11 @@ pub async fn set_stopped(
         for name in &batch.services {
             mark(cx, name, stopped).await?;
         }
-        apply(cx, &batch, progress).await?;
+        let view = cx.map_view();
+        let volumes = Vec::from_iter(
+            batch.services.iter().filter_map(|name| view.service_named(name)?.volume_id()),
+        );
+        unless_stranded(cx, &volumes, Box::pin(apply(cx, &batch, progress))).await?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use flocker_agent::context::Context;
 use flocker_agent::context::capabilities::{self, Capability};
 use flocker_agent::context::error::of_map;
 use flocker_agent::context::lookup::{find_service, require_member};
+use flocker_agent::context::master_loss::{MasterWatch, unless_stranded};
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::service::gate;
 use flocker_agent::state::operation_records::{self, Kind, Subject};
@@ -267,25 +268,45 @@ pub(crate) async fn resume(cx: &Arc<SnapshotContext>, op: &Operation) -> Result<
 async fn replace(
     cx: &Arc<SnapshotContext>,
     op: &Operation,
-    plan: Plan,
+    mut plan: Plan,
     was_running: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<Vec<String>, ApiError> {
     let stopped = plan.wanted(true);
-    let secrets = plan.prepare(cx, &stopped).await?;
+    let volumes = plan.service.volume_id().into_iter().chain(stopped.volume_id());
+    let mut masters = MasterWatch::new(cx, volumes.collect());
     if was_running {
         replacement::hold_one(cx, &stopped.name).await?;
     }
-    stop_as(cx, &stopped).await?;
-    rollout::wait(cx, std::slice::from_ref(&stopped), ROLLBACK_TIMEOUT, progress).await?;
-    secrets.write(cx)?;
-    let mut data = plan.data.unwrap_or_default();
-    let mut done = data.carry_out(cx).await?;
-    done.extend(data.warnings.iter().map(|warning| format!("warning: {warning}")));
+    let done = loop {
+        match Box::pin(stop_and_set_back(cx, &mut plan, &stopped, progress)).await {
+            Ok(done) => break done,
+            Err(error) => Box::pin(masters.recover(cx, op, error)).await?,
+        }
+    };
     if was_running {
         op.step(START).await?;
         start(cx, stopped).await?;
     }
+    Ok(done)
+}
+
+/// It can be repeated at another master.
+async fn stop_and_set_back(
+    cx: &Arc<SnapshotContext>,
+    plan: &mut Plan,
+    stopped: &ServiceSpec,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<Vec<String>, ApiError> {
+    let secrets = plan.prepare(cx, stopped).await?;
+    stop_as(cx, stopped).await?;
+    let volume = stopped.volume_id();
+    let stopping = rollout::wait(cx, std::slice::from_ref(stopped), ROLLBACK_TIMEOUT, progress);
+    unless_stranded(cx, volume.as_slice(), Box::pin(stopping)).await?;
+    secrets.write(cx)?;
+    let data = plan.data.get_or_insert_default();
+    let mut done = data.carry_out(cx).await?;
+    done.extend(data.warnings.iter().map(|warning| format!("warning: {warning}")));
     Ok(done)
 }
 

@@ -28,6 +28,8 @@ use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 use crate::manifest::route::rules::Rules;
 use crate::manifest::{SecretSource, SecretValue};
 
+mod lost_masters;
+
 /// Each service has this version, and mounts the volumes after its colon under their names.
 fn file(version: &str, services: &[&str]) -> Value {
     let mut file = json!({"x-flocker": {"placement": "spread"}, "volumes": {}});
@@ -276,7 +278,13 @@ async fn a_repeated_rollback_keeps_the_undo_point_of_its_first_attempt() {
     let node = &cluster.nodes[0];
     move_to(&cluster, "db", 1).await;
     move_to(&cluster, "web", 2).await;
-    deploy(&cluster, "2", &all).await;
+    let without_failover = |version: &str| {
+        let mut file = file(version, &all);
+        file["volumes"]["uploads"]["x-flocker"]["failover"] = json!("manual");
+        file
+    };
+    release(&cluster, &without_failover("2")).await;
+    cluster.settle().await;
     let mounts = [("db", "/rows"), ("web", "/uploads")];
     mounts.iter().for_each(|(service, target)| cluster.touch(service, target, "new"));
     let rows = node.volume("rows").id;
@@ -286,12 +294,15 @@ async fn a_repeated_rollback_keeps_the_undo_point_of_its_first_attempt() {
         }
         cluster.isolate(2).await;
     };
-    tokio::join!(roll_back(node, to(None)), cut).0.unwrap_err();
+    let began = tokio::time::Instant::now();
+    let error = tokio::join!(roll_back(node, to(None)), cut).0.unwrap_err();
+    assert!(began.elapsed() < Duration::from_secs(45), "it waits for a failover that cannot come");
+    assert!(error.hint.contains("to continue: flocker rollback --all"), "{error:?}");
     cluster.heal().await;
     assert_eq!(take_point(&cluster, "mixture").await.unwrap_err().code, ErrorCode::Busy);
     let backup = flocker_backup::point::admit(&node.cx, &name("test")).await;
     assert_eq!(backup.unwrap_err().code, ErrorCode::Busy);
-    release(&cluster, &file("3", &all)).await;
+    release(&cluster, &without_failover("3")).await;
     let problems = node.api.status_report().await.unwrap().problems.into_iter();
     let mut commands = problems.filter_map(|problem| problem.entry.command);
     let advice = commands.find(|command| command.starts_with("flocker rollback --all")).unwrap();

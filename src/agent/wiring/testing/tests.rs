@@ -49,8 +49,8 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
     eventually("the removals meet", async || node.cx.map_view().conflicts().next().map(drop)).await;
     assert!(!has_problem(node, ProblemKind::FieldConflict).await);
     let volume = node.volume("data");
-    let rename = Amendment::change(&volume, &VolumeSpec { name: name("new"), ..volume.clone() });
-    pending_edits::amend(&node.cx, volume.id, rename).await.unwrap();
+    let outcome = pending_edits::amend(&node.cx, volume.id, add_replica(&volume)).await;
+    assert_eq!(outcome.unwrap(), pending_edits::Outcome::Made);
 
     node.api
         .down(DownRequest { project: name("test"), volumes: true, purge: false })
@@ -58,12 +58,39 @@ async fn a_project_can_be_removed_after_two_operators_have_removed_its_only_node
         .unwrap();
     assert!(node.cx.map_view().volume_named(&name("data")).is_none());
     assert!(!has_problem(node, ProblemKind::NoMaster).await);
-    let refusal = async || node.cx.map_view().pending().find_map(|(_, edit)| edit.refused.clone());
-    assert!(eventually("the edit is rejected", refusal).await.contains("were removed"));
 
     let undelete = VolumeRequest::Undelete { volume: "data".parse().unwrap(), name: None };
     node.api.volume(undelete, tokio::sync::mpsc::channel(1).0).await.unwrap();
     assert!(node.cx.map_view().volume_named(&name("data")).is_some());
+}
+
+fn add_replica(volume: &VolumeSpec) -> Amendment {
+    let mut wanted = volume.clone();
+    wanted.policy.local_replicas += 1;
+    Amendment::change(volume, &wanted)
+}
+
+#[tokio::test]
+async fn no_edit_stays_pending_after_its_master_was_removed() {
+    let cluster = TestCluster::start(3).await;
+    cluster.deploy(&DATABASE.replace("{replicas: 1", "{replicas: 0")).await;
+    let volume = cluster.nodes[0].volume("data");
+    let master = cluster.master_of(volume.id).await;
+    let index = cluster.nodes.iter().position(|node| node.cx.me == master.cx.me).unwrap();
+    let node = &cluster.nodes[(index + 1) % 3];
+    cluster.isolate(index).await;
+    let db = node.service("db");
+    let stop = Amendment::change(&db, &ServiceSpec { stopped: true, ..db.clone() });
+    for edit in [stop, add_replica(&volume)] {
+        pending_edits::amend(&node.cx, volume.id, edit).await.unwrap();
+    }
+    assert_eq!(node.cx.map_view().pending().count(), 2);
+
+    remove(master, node);
+    let is_done = async || (node.cx.map_view().pending().count() == 0).then_some(());
+    eventually("no edit is pending", is_done).await;
+    assert!(node.service("db").stopped);
+    assert_eq!(node.volume("data").policy.local_replicas, 1);
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::lookup::{self, find_service, remote_master};
+use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::placement::record_move;
 use flocker_agent::context::progress::follow;
@@ -13,8 +14,8 @@ use flocker_agent::rpc::{Reply, Request};
 use flocker_agent::service::local_data::transfer::LayerError;
 use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Intent;
-use flocker_api::{ApiError, MoveReport, MoveRequest, Progress};
-use flocker_base::{StoreId, VolumeId};
+use flocker_api::{ApiError, Destination, MoveReport, MoveRequest, Progress};
+use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::model::LastMove;
 use flocker_placement::pressure::MAX_REST_MINUTES;
 use flocker_records::local_data;
@@ -58,19 +59,19 @@ pub async fn move_service(
     if !is_forced {
         require_able_master(cx, volume, master)?;
     }
-    let operation = if master == cx.me {
-        start_move(cx, &request, if is_forced { Intent::ForcedMove } else { Intent::Move })?
-    } else {
-        // Release 0.1 knows one kind of move, which cuts most work.
-        let is_forced = is_forced && !is_old_release(cx, master);
-        let request =
-            if is_forced { Request::ForceMove(request) } else { Request::StartMove(request) };
-        match call_peer(cx, master, &request, EDIT_DEADLINE).await? {
-            Reply::Started { operation } => operation,
-            other => return Err(unexpected_reply(&other)),
+    let masters = MasterWatch::new(cx, vec![volume]);
+    let report = match run_on(cx, master, request.clone(), is_forced, progress).await {
+        Ok(report) => report,
+        Err(error) => {
+            let advice = format!("to continue: {}", command(&spec.name, &request.to, is_forced));
+            let error = masters.advise(cx, error, &advice).await;
+            if error.hint == advice && has_arrived(cx, volume, &request.to) {
+                let to = &request.to;
+                return Err(error.hint(format!("{to} has taken over, so nothing is left to move")));
+            }
+            return Err(error);
         }
     };
-    let report = follow(cx, &cx.moves, master, operation, progress).await?;
     let text =
         format!("moved from {} to {}: {}", report.from, report.to, reason.unwrap_or("on request"));
     let (at, rest_minutes) = (cx.clock.wall(), if reason.is_none() { MAX_REST_MINUTES } else { 0 });
@@ -84,4 +85,41 @@ pub async fn move_service(
     }
     record_move(cx, volume, LastMove { at, text, home: None, rest_minutes }).await;
     Ok(report)
+}
+
+async fn run_on(
+    cx: &Arc<MoveContext>,
+    master: StoreId,
+    request: MoveRequest,
+    is_forced: bool,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<MoveReport, ApiError> {
+    let operation = if master == cx.me {
+        start_move(cx, &request, if is_forced { Intent::ForcedMove } else { Intent::Move })?
+    } else {
+        // Release 0.1 knows one kind of move, which cuts most work.
+        let is_forced = is_forced && !is_old_release(cx, master);
+        let request =
+            if is_forced { Request::ForceMove(request) } else { Request::StartMove(request) };
+        match call_peer(cx, master, &request, EDIT_DEADLINE).await? {
+            Reply::Started { operation } => operation,
+            other => return Err(unexpected_reply(&other)),
+        }
+    };
+    follow(cx, &cx.moves, master, operation, progress).await
+}
+
+fn command(service: &Name, to: &Destination, is_forced: bool) -> String {
+    let force = if is_forced { " --force" } else { "" };
+    match to {
+        Destination::Node(node) => format!("flocker move /{service} --to {node}{force}"),
+        Destination::Region(region) => format!("flocker move /{service} --region {region}{force}"),
+    }
+}
+
+fn has_arrived(cx: &MoveContext, volume: VolumeId, to: &Destination) -> bool {
+    lookup::master(cx, volume).is_ok_and(|master| match to {
+        Destination::Node(node) => cx.name_of(master) == *node,
+        Destination::Region(region) => cx.region_of(master).as_ref() == Some(region),
+    })
 }

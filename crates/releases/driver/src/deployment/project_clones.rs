@@ -8,7 +8,7 @@ use flocker_agent::catalog::browse::{Found, find};
 use flocker_agent::catalog::selector::{Timing, id};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::find_volume;
-use flocker_api::{ApiError, ProjectRequest};
+use flocker_api::{ApiError, ErrorCode, ProjectRequest};
 use flocker_base::{Name, VolumeId, WallTime};
 use flocker_gossip::map::MapView;
 use flocker_manifest::PolicyDraft;
@@ -160,10 +160,11 @@ async fn snapshot(
     saved: Option<&PointVolume>,
     at: &str,
 ) -> Result<Found, ApiError> {
-    if let Some(after_exit) = saved.and_then(|saved| saved.after_exit)
-        && let Ok(found) = find(cx, volume, &id(&after_exit)).await
-    {
-        return Ok(found);
+    if let Some(after_exit) = saved.and_then(|saved| saved.after_exit) {
+        match find(cx, volume, &id(&after_exit)).await {
+            Err(error) if error.code == ErrorCode::NotFound => {}
+            found => return found,
+        }
     }
     let selector =
         saved.and_then(|saved| saved.snapshot.as_ref()).map_or_else(|| at.to_owned(), id);

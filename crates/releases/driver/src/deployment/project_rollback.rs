@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::context::{capabilities, edits};
 use flocker_agent::service::bundles;
@@ -16,7 +17,7 @@ use flocker_protocol::releases::{Rollback, RolledBack};
 use flocker_protocol::with_hint;
 use flocker_records::restores;
 use flocker_releases_core::ReleaseId;
-use flocker_releases_core::restore_points::RestorePoint;
+use flocker_releases_core::restore_points::{self, RestorePoint};
 use flocker_snapshots::context::SnapshotContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -141,7 +142,7 @@ pub(super) async fn resume(cx: &Arc<ReleaseContext>, op: &Operation) -> Result<(
     }
 }
 
-/// Runs the remaining steps, and leaves the command that can end the operation after a failure.
+/// Runs the remaining steps, at the next master if one is lost, and leaves the command that can end the operation after a failure.
 async fn advance(
     cx: &Arc<ReleaseContext>,
     op: &Operation,
@@ -153,7 +154,19 @@ async fn advance(
         // An earlier attempt may have turned back.
         op.set_command(request.command());
     }
-    let result = Box::pin(run_steps(cx, op, request, report, progress)).await;
+    let volumes = restore_points::volumes_of(&cx.map_view(), &request.project);
+    let mut masters = MasterWatch::new(cx, volumes);
+    let result = loop {
+        match Box::pin(run_steps(cx, op, request, report, progress)).await {
+            // A release that is committed waits for its masters by itself.
+            Err(error) if op.current_step() != RELEASE => {
+                if let Err(error) = Box::pin(masters.recover(cx, op, error)).await {
+                    break Err(error);
+                }
+            }
+            result => break result,
+        }
+    };
     if request.data && result.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound) {
         replacement::turn_back(cx, op, &request.project).await;
     }

@@ -148,7 +148,7 @@ pub async fn keep_undo_point(
 }
 
 /// The rollback to the data from before an unfinished rollback or restore.
-pub(super) fn way_back(view: &MapView, project: &Name) -> Option<Rollback> {
+pub(crate) fn way_back(view: &MapView, project: &Name) -> Option<Rollback> {
     let point = Some(unfinished::read(view, project)?.undo);
     Some(Rollback { project: project.clone(), to: None, point, data: true, is_plan: false })
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::catalog::inventory;
+use flocker_agent::context::master_loss::{is_down, unless_down};
 use flocker_agent::context::rpc_client::call_peer;
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::rpc::Request;
@@ -37,8 +38,9 @@ pub async fn confirm(
         }
         let mut behind = cx.placement(volume).map(|own| own.replicas).unwrap_or_default();
         behind.retain(|node| !holders.contains(node));
+        // A master that is cut off finds its replicas down too, but does not outlast its lease.
         if holders.contains(&master)
-            && (holders.len() > 1 || !behind.iter().any(|node| cx.is_live(*node)))
+            && (holders.len() > 1 || behind.iter().all(|node| is_down(cx, *node)))
         {
             let warning = |node| {
                 cx.with_names(&format!(
@@ -62,5 +64,6 @@ pub(crate) async fn send(cx: &Context, volume: VolumeId, master: StoreId) -> boo
         progress::replicate(cx, volume).await;
         return true;
     }
-    call_peer(cx, master, &Request::Replicate(volume), SEND_TIMEOUT).await.is_ok()
+    let request = Request::Replicate(volume);
+    unless_down(cx, master, Box::pin(call_peer(cx, master, &request, SEND_TIMEOUT))).await.is_ok()
 }

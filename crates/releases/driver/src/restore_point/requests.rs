@@ -130,19 +130,21 @@ pub async fn entries(cx: &Arc<Context>, project: &Name) -> Vec<PointEntry> {
         points.iter().flat_map(|point| &point.volumes).map(|volume| volume.id).collect();
     let held = join_all(volumes.iter().map(|id| held_snapshots(cx, *id))).await;
     let held: BTreeMap<_, _> = volumes.into_iter().zip(held).collect();
-    points
-        .iter()
-        .map(|point| entry(point, |volume, snapshot| held[&volume].contains(&snapshot)))
-        .collect()
+    let may_be_held = |volume: VolumeId, snapshot: Guid| {
+        held[&volume].as_ref().is_none_or(|held| held.contains(&snapshot))
+    };
+    points.iter().map(|point| entry(point, may_be_held)).collect()
 }
 
-async fn held_snapshots(cx: &Arc<Context>, volume: VolumeId) -> BTreeSet<Guid> {
+/// What the live nodes have of a volume. `None` if one of them has not answered.
+pub(crate) async fn held_snapshots(cx: &Arc<Context>, volume: VolumeId) -> Option<BTreeSet<Guid>> {
     if present(&cx.map_view(), volume).is_none() {
-        return BTreeSet::new();
+        return Some(BTreeSet::new());
     }
     let (catalog, _) = inventory::gather(cx, volume).await;
     let tips = catalog.branches.iter().map(|(_, branch)| branch.tip.guid);
-    catalog.line.iter().map(|known| known.info.guid).chain(tips).collect()
+    let all = catalog.line.iter().map(|known| known.info.guid).chain(tips);
+    catalog.late.is_empty().then(|| all.collect())
 }
 
 fn entry(point: &RestorePoint, is_held: impl Fn(VolumeId, Guid) -> bool) -> PointEntry {

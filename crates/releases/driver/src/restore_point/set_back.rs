@@ -7,7 +7,7 @@ use flocker_agent::catalog::browse::{self, Found};
 use flocker_agent::catalog::selector;
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::service::gate;
-use flocker_api::{ApiError, VolumeChanged};
+use flocker_api::{ApiError, ErrorCode, VolumeChanged};
 use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ProjectSpec, ServiceSpec, VolumeSpec};
@@ -98,6 +98,8 @@ impl DataPlan {
             Some(volume) => match Self::of_own(cx, project, (point, saved), volume, services).await
             {
                 Ok(plan) => return Ok(plan),
+                // This says nothing about the data.
+                Err(error) if error.code == ErrorCode::Busy => return Err(error),
                 Err(error) => error,
             },
             None => removed(point, &saved.name),
@@ -127,7 +129,11 @@ impl DataPlan {
         let master = lookup::master(cx, volume.id)?;
         let mut candidates = Vec::new();
         for snapshot in saved.snapshots() {
-            candidates.extend(browse::find(cx, &volume.name, &selector::id(&snapshot)).await.ok());
+            match browse::find(cx, &volume.name, &selector::id(&snapshot)).await {
+                Ok(found) => candidates.push(found),
+                Err(error) if error.code == ErrorCode::NotFound => {}
+                Err(error) => return Err(error),
+            }
         }
         let found = candidates.into_iter().min_by_key(|it| !it.snapshot.nodes.contains(&master));
         let found = found.ok_or_else(|| lost(point, &volume.name))?;
@@ -232,8 +238,9 @@ impl Target {
     async fn check(&self, cx: &Arc<SnapshotContext>, found: &Found) -> Result<(), ApiError> {
         let (master, holders) = (lookup::master(cx, self.id)?, &found.snapshot.nodes);
         self.roll_back(cx, true).await.map(drop).map_err(|error| {
+            let is_elsewhere = found.unheard.is_none() && !holders.contains(&master);
             match cx.service_of(self.id).zip(holders.first()) {
-                Some((service, holder)) if !holders.contains(&master) => error.hint(format!(
+                Some((service, holder)) if is_elsewhere => error.hint(format!(
                     "first move {} to {}, which has it",
                     service.name,
                     cx.name_of(*holder)
