@@ -31,19 +31,20 @@ volumes: {data: }
 YAML
 
 deploy() { WORK=$2 flocker deploy -p "$1" --wait --timeout "${3:-200s}" >"$1.said" 2>&1; }
-for project in writes logs idle broken; do setup deploy "$project" ''; done
+# The service of the first project is named without a prefix.
+for project in broken writes logs idle; do setup deploy "$project" ''; done
 
 deploy writes 'echo >>rows' & writes=$!
 deploy logs 'echo converting a table' & logs=$!
 deploy idle 'sleep 9999' & idle=$!
 refute "a wait for a broken version times out" deploy broken 'touch damage; while sleep 1; do echo private-words; done' 75s
 check "it says that the update goes on" grep -q 'goes on; to give up' broken.said
-flocker status >status
-check "status names the sign" grep -q 'broken-app.*signs of work (log lines)' status
-refute "neither quotes the log" grep -q private-words status broken.said
-read -ra give_up < <(grep -om 1 'flocker rollback /broken-app --data' status)
+flocker status >shown
+check "status names the sign" grep -q 'service app .*signs of work (log lines)' shown
+refute "neither quotes the log" grep -q private-words shown broken.said
+read -ra give_up < <(grep -om 1 'flocker rollback /app --data' shown)
 check "its command gives the update up" "${give_up[@]:-false}" --yes
-check "the old version has its own data" flocker exec -p broken -T app test ! -e /data/damage </dev/null
+check "the old version has its own data" flocker exec -p broken -T app busybox test ! -e /data/damage </dev/null
 
 check "a migration that appends a byte a second finishes" wait "$writes"
 check "the wait says what it is doing" grep -q 'signs of work (writes)' writes.said
