@@ -6,8 +6,10 @@ use clap::ValueEnum;
 use flocker_simulator::now;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod conversions;
 pub(crate) mod data;
 pub(crate) mod dns;
+pub(crate) mod downtime;
 pub(crate) mod expected;
 pub(crate) mod floating;
 pub(crate) mod kept_history;
@@ -23,8 +25,10 @@ pub(crate) mod routes;
 pub(crate) mod settled;
 pub(crate) mod together;
 
-use crate::history::history;
+use crate::effects::Effect;
+use crate::history::{History, history};
 use crate::machine::containers::Container;
+use crate::machine::startup::Bug;
 
 /// How long after a command has returned its containers may still be stopping.
 const STOPPING: Duration = Duration::from_secs(10);
@@ -38,6 +42,10 @@ pub(crate) enum Check {
     NoDataLost,
     /// What a failover or a command has replaced is still in a snapshot or a branch.
     LostWritesKept,
+    /// No earlier code starts on half-converted data, and no client reads it, unless an operator asks for that.
+    NoHalfConvertedData,
+    /// No rollback, restore or move keeps a service stopped for a minute, even if a master dies.
+    StopBounded,
     /// Earlier snapshots and branches outlast drains, removals and the replicas that repair drops.
     HistoryKept,
     /// What a container has written outside its volumes is lost only in an update or a failover.
@@ -102,5 +110,19 @@ pub(crate) fn on_start(container: &Container) {
         let outcome =
             is_first.then_some(()).ok_or(format!("{} ran twice for {time}", container.service));
         history.judge(Check::ScheduledRunOnce, container.service.project, outcome);
+        if container.bug() == Some(Bug::Exits) {
+            verify_run_behind_failed_job(&mut history, container);
+        }
     }
+}
+
+/// A scheduled job of a release whose migration fails has started. Only a later change of the job can have let it.
+fn verify_run_behind_failed_job(history: &mut History, container: &Container) {
+    let (service, release) = (container.service, container.release);
+    let deployed = history.deployments.get(&release).copied().unwrap_or_default();
+    if history.causes(Effect::Redefine, service.project, deployed, now()).count() > 1 {
+        return history.excuse(Check::OneRelease);
+    }
+    let text = format!("{service} runs release {release}, whose migration has not succeeded");
+    history.violate(Check::OneRelease, service.project, text);
 }

@@ -81,6 +81,8 @@ pub(crate) struct Write {
     pub(crate) at: Duration,
     /// Whether its container had been asked to stop.
     pub(crate) is_on_exit: bool,
+    /// Whether its container had been ready for so long that its update cannot fail any more.
+    pub(crate) is_proven: bool,
 }
 
 /// A container has found something else in its file than its service's last write.
@@ -121,6 +123,10 @@ pub(crate) struct History {
     pub(crate) situations: BTreeSet<&'static str>,
     pub(crate) writes: Vec<Write>,
     pub(crate) starts: Vec<(Duration, Service, u32)>,
+    /// The services that have begun to convert their data.
+    pub(crate) converted: BTreeSet<Service>,
+    /// When a bug last ended a server of each project that was ready, or is about to.
+    pub(crate) crashes: BTreeMap<&'static str, Duration>,
     pub(crate) losses: Vec<Loss>,
     /// The commands that have accounted for a loss of a service's data. None does so twice.
     pub(crate) spent: BTreeSet<(usize, Service)>,

@@ -29,8 +29,10 @@ use model::{Expectation, Moment};
 use site::Site;
 
 /// The checks that a sequence on one node reaches.
-pub(crate) const CHECKS: [Check; 7] = [
+pub(crate) const CHECKS: [Check; 9] = [
     Check::NoPanic,
+    Check::NoHalfConvertedData,
+    Check::StopBounded,
     Check::AdviceWorks,
     Check::ChangeAsModelled,
     Check::WayBackAsModelled,
@@ -38,7 +40,7 @@ pub(crate) const CHECKS: [Check; 7] = [
     Check::DryRunAgrees,
     Check::PurgeLeavesNothing,
 ];
-const PATIENCE: Duration = Duration::from_secs(90);
+const PATIENCE: Duration = Duration::from_secs(100);
 /// How long a project that has come to rest may still take to be as expected.
 const GRACE: Duration = Duration::from_secs(20);
 /// After this a row is in a snapshot on the replicas, so that a failover keeps it.
@@ -208,7 +210,7 @@ impl Life {
         match step {
             Step::Deploy => {
                 let file = self.next_file();
-                Box::pin(self.deploy(file)).await
+                Box::pin(self.release_and_repair(file)).await
             }
             Step::Down => self.down().await,
             Step::Run => self.run_tool().await,

@@ -23,6 +23,7 @@ pub(crate) mod docker;
 mod engine;
 pub(crate) mod memory;
 mod restic;
+pub(crate) mod startup;
 
 use crate::history::history;
 use crate::random::{pick, within};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flocker::api::{Problem, ProblemKind};
 
-use crate::checks::{Check, settled};
+use crate::checks::{Check, conversions, settled};
 use crate::cluster::{self, within};
 use crate::history::{Action, Outcome, history};
 use crate::operations::{Command, Report};
@@ -154,6 +154,8 @@ struct Attempts {
 impl Operator {
     /// Reads status once, and runs what is due. Fails while some advice has yet to show its effect.
     pub(crate) async fn follow_status(&mut self) -> Result<Vec<Problem>, String> {
+        // Status only offers to give up a migration that is working.
+        conversions::none_is_working()?;
         let problems = settled::problems().await?;
         let advice: Vec<(&Problem, String)> =
             problems.iter().filter_map(|problem| Some((problem, advice_for(problem)?))).collect();

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use flocker::engine::Launch;
 
 use crate::checks::routes::{Access, Guard, Url};
+use crate::machine::startup::{Bug, Conversion};
 
 pub(crate) const SHOP: &str = "shop";
 pub(crate) const COPY: &str = "copy";
@@ -33,12 +34,12 @@ pub(crate) static VARIANT: OnceLock<Variant> = OnceLock::new();
 const SHOP_FILE: &str = "
 services:
   db: {<<: *base, command: [write, db], volumes: ['data:/data']}
-  migrate: {<<: *base, command: [job, migrate], volumes: ['data:/data'], restart: 'no', depends_on: [db]}
+  MIGRATION
   app:
     <<: *base
     command: [write, app]
     volumes: ['uploads:/data', 'cache:/cache']
-    depends_on: {migrate: {condition: service_completed_successfully}}
+    depends_on: AWAITED
   worker: {<<: *base, command: [write, worker], volumes: ['uploads:/data']}
   web:
     <<: *base
@@ -52,6 +53,7 @@ services:
     command: [job, report]
     volumes: ['uploads:/data']
     restart: 'no'
+    depends_on: AWAITED
     x-flocker: {schedule: '* * * * *'}
 configs: {page: {content: hello}}
 volumes:
@@ -59,6 +61,12 @@ volumes:
   uploads: &often {x-flocker: {snapshot-every: 5s}}
   cache: *often
 ";
+
+/// The shop's job, and what waits for it.
+const MIGRATION: [&str; 2] = [
+    "migrate: {<<: *base, command: [job, migrate], volumes: ['data:/data'], restart: 'no', depends_on: [db]}",
+    "{migrate: {condition: service_completed_successfully}}",
+];
 
 const STORE_FILE: &str = "
 services:
@@ -196,8 +204,10 @@ pub(crate) struct Release {
     pub(crate) number: u32,
     /// Without it, the volumes stay where they are.
     pub(crate) storage: Option<&'static str>,
-    /// Its servers exit before they are ready.
-    pub(crate) is_broken: bool,
+    /// What is wrong with all of its services.
+    pub(crate) bug: Option<Bug>,
+    /// What all of its servers do with their data first.
+    pub(crate) conversion: Option<Conversion>,
     /// The store has five members.
     pub(crate) is_grown: bool,
 }
@@ -209,7 +219,8 @@ impl Release {
             project,
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             storage: None,
-            is_broken: false,
+            bug: None,
+            conversion: None,
             is_grown: false,
         }
     }
@@ -235,7 +246,13 @@ impl Release {
 
     /// Returns the file's path.
     pub(crate) fn write(&self) -> String {
-        let Self { project, number, is_broken, .. } = self;
+        let Self { project, number, .. } = self;
+        let bug = Bug::variable(self.bug);
+        let conversion = self.conversion.map(|own| own.to_string()).unwrap_or_default();
+        // Without the job, the database is the only writer of its volume, so its data can go back.
+        let lacks_job =
+            matches!(self.bug, Some(Bug::FailsHalfWay | Bug::Crashes)) && !number.is_multiple_of(3);
+        let [job, awaited] = if lacks_job { ["", "[]"] } else { MIGRATION };
         let storage = self.storage.map(|kind| format!("storage: {kind},")).unwrap_or_default();
         let template = match *project {
             STORE if self.is_grown => &STORE_FILE.replace("\nvolumes: {", TWO_MORE_MEMBERS),
@@ -255,6 +272,8 @@ impl Release {
             }
         };
         let body = template
+            .replace("MIGRATION", job)
+            .replace("AWAITED", awaited)
             .replace("ROUTES", &routes.replace("HOST", project))
             .replace("LOG_DIRECTORY", log)
             .replace("BUILT_IMAGE", &self.built_image())
@@ -265,7 +284,7 @@ impl Release {
 x-base: &base
   image: '{PUBLIC_IMAGE}'
   restart: always
-  environment: {{PROJECT: {project}, RELEASE: '{number}', BROKEN: '{is_broken}'}}
+  environment: {{PROJECT: {project}, RELEASE: '{number}', BROKEN: '{bug}', CONVERSION: '{conversion}'}}
   deploy: {{update_config: {{monitor: 1s}}}}{body}"
         );
         let path = format!("{project}/{number}.yaml");

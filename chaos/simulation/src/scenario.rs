@@ -11,8 +11,8 @@ mod schedule;
 
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{
-    Check, data, dns, expected, floating, kept_history, layers, machines, members, removal,
-    together,
+    Check, conversions, data, dns, downtime, expected, floating, kept_history, layers, machines,
+    members, removal, together,
 };
 use crate::cluster::{self, within};
 use crate::faults::lasting;
@@ -35,10 +35,17 @@ pub(crate) async fn run(arguments: &Arguments) {
         return life::planner::run(selected).await;
     }
     tokio::spawn(cluster::run());
-    let outcome = if arguments.model || (only.is_empty() && seed % LIFE_EVERY == LIFE_EVERY - 1) {
-        run_life(if arguments.model { 1 } else { 3 }, selected).await
-    } else {
-        run_cluster(&Plan::choose(*seed, only), selected).await
+    let work = async {
+        if arguments.model || (only.is_empty() && seed % LIFE_EVERY == LIFE_EVERY - 1) {
+            run_life(if arguments.model { 1 } else { 3 }, selected).await
+        } else {
+            run_cluster(&Plan::choose(*seed, only), selected).await
+        }
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = Box::pin(work) => outcome,
+        () = Box::pin(downtime::watch()) => unreachable!("it never ends"),
     };
     if let Err(why) = outcome {
         operator::note_problems(&settled::problems().await.unwrap_or_default());
@@ -61,6 +68,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     lasting::remember_storage();
     schedule::run(plan, selected).await;
     history().note("", "all faults have ended");
+    conversions::wait().await;
     // Status gives no advice for what the agents mend by themselves, so they have the first turn.
     within(SETTLE_LIMIT / 4, is_quiet).await.ok();
     let (mut status, is_whole) = converge(plan, false).await?;

@@ -35,6 +35,10 @@ enum Explanation {
     Exact(usize),
     /// The command with this number has given some state from before it.
     Earlier(usize),
+    /// A failed update has gone back with its data, before it could have had clients.
+    FailedUpdate,
+    /// The same after it had been ready for a while, during which a fault kept it from passing.
+    LateFailedUpdate,
     /// The two sides of a partition have each created the volume.
     RivalVolume,
     /// One of the two containers ran on a node that was declared gone.
@@ -131,7 +135,7 @@ pub(crate) fn verify(members: &[usize]) {
         match explain(&history, loss) {
             Ok(explanation) => {
                 match explanation {
-                    Explanation::Failover | Explanation::Exact(_) => {
+                    Explanation::Failover | Explanation::Exact(_) | Explanation::FailedUpdate => {
                         history.hold(Check::NoDataLost);
                     }
                     _ => history.excuse(Check::NoDataLost),
@@ -179,9 +183,12 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
     let all_nodes =
         Vec::from_iter(history.actions.iter().flat_map(|action| action.effects.nodes.clone()));
     let is_gone = history.is_gone(last.node, next.at) || history.is_gone(next.node, next.at);
+    let update = failed_update(history, loss);
     is_failover(&[last.node, next.node])
         .then_some(Explanation::Failover)
+        .or(update.filter(|it| *it == Explanation::FailedUpdate))
         .or(request)
+        .or(update)
         .or(is_failover(&all_nodes).then_some(Explanation::ThirdNode))
         .or(is_on_rival_volume(history, loss).then_some(Explanation::RivalVolume))
         .or(is_gone.then_some(Explanation::GoneNode))
@@ -196,6 +203,31 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
                 cause.unwrap_or_default()
             )
         })
+}
+
+/// Explains a container that finds exactly the data from before an update to other code than its own.
+///
+/// Simulated clients open no connection, so the agents never see one. A member's data never goes back by itself.
+fn failed_update(history: &History, loss: Loss) -> Option<Explanation> {
+    let next = &history.writes[loss.next];
+    let found = next.previous?;
+    let lost = ancestors(history, loss.last).take_while(|write| *write != found);
+    let lost = Vec::from_iter(lost.map(|write| &history.writes[write]));
+    let first = lost.last()?;
+    let is_whole_update = first.previous == Some(found)
+        && first.release != history.writes[found].release
+        && lost.iter().all(|write| write.release != next.release);
+    if !is_whole_update || next.service.is_member() {
+        return None;
+    }
+    let has_fault = |write: &&Write| {
+        history.causes(Effect::Fault, "", write.started, write.at).next().is_some()
+    };
+    // A fault must have begun before the update would have passed.
+    match lost.iter().rfind(|write| write.is_proven) {
+        None => Some(Explanation::FailedUpdate),
+        Some(proven) => has_fault(proven).then_some(Explanation::LateFailedUpdate),
+    }
 }
 
 /// Whether the two writes are on volumes that were created during one outage, and the later finds all of its own.

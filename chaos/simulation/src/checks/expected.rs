@@ -12,11 +12,11 @@ use crate::cluster;
 use crate::effects::Effect;
 use crate::history::{Action, History, Outcome, history};
 use crate::machine::containers::Container;
-use crate::operations::catalog::BROKEN_RELEASE;
-use crate::projects::{self, PRIMARY, REPLICA, STORE, Service, servers};
+use crate::operations::catalog::bug_of;
+use crate::projects::{self, PAIR, PRIMARY, REPLICA, STORE, Service, servers};
 
 fn is_good_deployment(action: &Action) -> bool {
-    action.effects.has(Effect::Deploy) && action.name != BROKEN_RELEASE
+    action.effects.has(Effect::Deploy) && bug_of(action.name).is_none()
 }
 
 fn starts(action: &Action, service: Service) -> bool {
@@ -72,7 +72,7 @@ fn may_differ_from_deployment(history: &History, project: &str) -> bool {
 fn has_released_broken(history: &History, project: &str) -> bool {
     history
         .causes(Effect::Deploy, project, Duration::ZERO, Duration::MAX)
-        .any(|it| it.name == BROKEN_RELEASE)
+        .any(|it| bug_of(it.name).is_some())
 }
 
 /// Whether a release whose servers exit may be in force. A rollback or a restore can bring one back.
@@ -85,7 +85,7 @@ pub(crate) fn may_be_broken(project: &'static str) -> bool {
 pub(crate) fn may_be_rolled_back(service: Service) -> bool {
     let history = history();
     let mut commands = history.causes_on(Effect::Redefine, service, Duration::ZERO);
-    commands.any(|action| action.name.starts_with("rollback"))
+    commands.any(|action| action.effects.subject.is_some() && action.text.contains(" rollback "))
         && may_differ_from_deployment(&history, service.project)
 }
 
@@ -112,11 +112,28 @@ pub(crate) fn may_be_from_rollout(container: &Container, release: u32) -> bool {
             && action.overlaps(*deployed, reached)
             && commands.iter().any(|words| action.text.contains(words))
             && !action.text.contains(&format!("/{release}.yaml"))
+            && !stayed_stopped(&history, service.project, *deployed, action.ended)
     };
     has_gone_back(&history, service.project)
         && history.actions.iter().any(takes_point)
         && release_at(&history, service, *deployed)
             .is_some_and(|earlier| earlier <= container.release)
+}
+
+/// Whether a whole project was stopped for certain between two times. It then has each release as a whole.
+fn stayed_stopped(history: &History, project: &str, from: Duration, to: Duration) -> bool {
+    let is_stop = |action: &&Action| {
+        matches!(action.name, "stop" | "compose stop")
+            && action.project == project
+            && action.outcome == Outcome::Done
+            && action.ended <= from
+    };
+    history.actions.iter().rfind(is_stop).is_some_and(|stop| {
+        let has_cause = |effect| history.causes(effect, project, stop.began, to).next().is_some();
+        let mut starts = history.starts.iter().filter(|(_, own, _)| own.project == project);
+        !starts.any(|(at, ..)| (stop.ended..=to).contains(at))
+            && ![Effect::Start, Effect::Undefine, Effect::Fault].into_iter().any(has_cause)
+    })
 }
 
 /// The release that a service had last run at this time. A `down` records what runs when it begins, so a container
@@ -160,7 +177,7 @@ pub(crate) fn may_hold_up_release(problem: &Problem, status: &Status) -> bool {
     let is_named = |project: &&str| problem.entry.text.contains(&format!("project {project}"));
     projects::ALL.into_iter().filter(is_named).any(|project| {
         has_lost_volume(project, status)
-            || (project == STORE && may_be_broken(project))
+            || ([STORE, PAIR].contains(&project) && may_be_broken(project))
             || servers(project)
                 .any(|own| own.is_member() && (may_be_stopped(own) || may_be_rolled_back(own)))
     })
@@ -229,9 +246,6 @@ pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
         }
         ProblemKind::ReleaseIncomplete => may_hold_up_release(problem, status),
         ProblemKind::NoMaster => is_lost,
-        ProblemKind::PendingEdit => {
-            status.volumes.iter().any(|volume| has_lost_master(volume, status))
-        }
         ProblemKind::NoFailover
         | ProblemKind::ReplicaMissing
         | ProblemKind::ImageCopies
@@ -283,7 +297,10 @@ pub(crate) fn all_serve(project: &'static str, problems: &[Problem]) -> Result<b
         problems.any(|problem| service.with_dependency().any(|own| concerns(problem, own)))
     };
     let outages = [ProblemKind::ServiceDown, ProblemKind::UpdateStalled, ProblemKind::NoMaster];
-    if let Some(service) = down.iter().find(|service| !is_named(**service, &outages)) {
+    // An update whose data cannot go back is paused, and its broken version is started again and again.
+    let is_paused =
+        |service| may_be_broken(project) && is_named(service, &[ProblemKind::UpdateFailed]);
+    if let Some(service) = down.iter().find(|it| !is_named(**it, &outages) && !is_paused(**it)) {
         return Err(format!("{service} is down, although nobody has stopped it"));
     }
     let has_failed =

@@ -18,7 +18,7 @@ use crate::machine::containers::{Container, KILLED};
 use crate::projects::{STORE, servers};
 use crate::random::{pick, within as number_in};
 
-/// An agent cannot know of a fault or a forced stop that is younger than this.
+/// An agent cannot know of a fault, a crash or a forced stop that is younger than this.
 const NOTICE: Duration = Duration::from_secs(4);
 /// Several times the duration of a lease.
 const OUTAGE: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ pub(crate) fn on_stop(container: &Container) {
     let is_unnoticed = history.actions.iter().any(|action| {
         (action.is_fault() || action.effects.has(Effect::Interrupt))
             && action.began + NOTICE > now()
-    });
+    }) || history.crashes.get(STORE).is_some_and(|at| *at + NOTICE > now());
     let is_shutdown = history
         .causes(Effect::Interrupt, "", now().saturating_sub(STOPPING), now())
         .any(|action| action.is_fault() && action.effects.nodes.contains(&container.node));

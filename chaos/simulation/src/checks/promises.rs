@@ -209,8 +209,9 @@ impl Watch {
         let remains =
             |old: &&Container| after.iter().any(|new| new.group == old.group && new.serves());
         let mut history = history();
-        let stopped: Vec<&Container> =
-            self.before.iter().filter(|old| old.serves() && !remains(old)).collect();
+        // A broken release stops itself.
+        let served = self.before.iter().filter(|old| old.serves() && old.bug().is_none());
+        let stopped: Vec<&Container> = served.filter(|old| !remains(old)).collect();
         let is_explained = |old: &&&Container| {
             history.actions.iter().any(|other| {
                 other.outcome != Outcome::Refused

@@ -77,19 +77,8 @@ pub(crate) async fn is_quiet() -> Result<Status, String> {
         routes_have_rules(&report).map_err(|why| format!("on {}: {why}", machine.name))?;
         if report.problems.iter().any(|problem| problem.kind == ProblemKind::PendingEdit) {
             let pending = cluster::query(machine, "pending ls").await;
-            // If removals have left a volume without a master, its edit waits until an operator gives it another.
-            let awaits_promotion = |edit: &serde_json::Value| {
-                report.status.volumes.iter().any(|volume| {
-                    let mut users = report.status.services.iter();
-                    let is_edited = users.any(|service| {
-                        service.volume.as_ref() == Some(&volume.name)
-                            && edit["record"] == format!("service/{}", service.name)
-                    });
-                    is_edited && expected::has_lost_master(volume, &report.status)
-                })
-            };
             let mut edits = pending["edits"].as_array().into_iter().flatten();
-            if edits.any(|edit| edit["refused"].is_null() && !awaits_promotion(edit)) {
+            if edits.any(|edit| edit["refused"].is_null()) {
                 return Err(format!("{} has a pending edit", machine.name));
             }
         }

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::file::{Instance, MIGRATED, Name, SAVES_ON_EXIT, SERVICES, WIKI};
 use super::model::{Observation, Place, ROW, SCHEMA};
+use crate::checks::conversions;
 use crate::cluster::{self, TICK};
 use crate::machine::containers::Container;
 
@@ -38,9 +39,10 @@ pub(crate) fn on_exit(container: &Container, how: Ended) {
     }
 }
 
-/// The containers of the wiki and of its copies that clients can reach.
+/// The containers of the wiki and of its copies that clients can reach. One that is about to crash is none.
 pub(super) fn servers() -> Vec<Container> {
     let mut all = cluster::containers();
+    all.retain(|own| own.bug().is_none());
     all.retain(|own| own.serves() && SERVICES.iter().any(|(name, _)| *name == own.service.name));
     all
 }
@@ -133,16 +135,18 @@ pub(super) fn unreplicated() -> Vec<Name> {
 pub(super) async fn come_to_rest() {
     let working = || {
         let mut all = cluster::containers();
-        all.retain(|own| {
-            own.service.project == WIKI
-                && (own.is_job() || own.launch.environment["BROKEN"] == "false")
-        });
+        all.retain(|own| own.service.project == WIKI && (own.is_job() || own.bug().is_none()));
         all
     };
-    let limit = now() + REST_LIMIT;
+    let mut limit = now() + REST_LIMIT;
     let mut last = (now(), Vec::new());
+    let mut has_waited = false;
     while now() < (last.0 + CALM).min(limit) {
         sleep(TICK * 2).await;
+        if conversions::none_is_working().is_err() && !std::mem::replace(&mut has_waited, true) {
+            conversions::wait().await;
+            limit = now() + REST_LIMIT;
+        }
         let all = working();
         let groups = Vec::from_iter(all.iter().map(|own| own.group));
         if groups != last.1 || all.iter().any(|own| !own.serves()) {

@@ -14,6 +14,7 @@ use super::{DOWN, DefaultPoint, Derailed, LastRelease, Life, PURGE, application,
 use crate::checks::{Check, removal};
 use crate::cluster;
 use crate::history::{Outcome, history};
+use crate::machine::startup::Bug;
 use crate::operations::Report;
 use crate::random::{chance, pick, within};
 
@@ -42,6 +43,25 @@ impl Life {
         changes.iter().for_each(|change| file.apply(*change, code));
         history().note(WIKI, &format!("the file changes by {changes:?}, to code {code}"));
         file
+    }
+
+    /// Deploys a file. If a server's update is paused, or it keeps crashing with no version to return to, the
+    /// operator deploys a correction at once. That must serve all rows.
+    pub(super) async fn release_and_repair(&mut self, file: File) -> Result<(), Derailed> {
+        let served = BTreeSet::from_iter(self.present.services.keys().copied());
+        Box::pin(self.deploy(file)).await?;
+        let Some(Defect::Server(name, bug)) = self.file.defect else { return Ok(()) };
+        let is_urgent = served.contains(name) || matches!(bug, Bug::FailsHalfWay | Bug::Crashes);
+        let has_failed = self.present.follows_failure && !self.present.services.contains_key(name);
+        if !is_urgent || !has_failed {
+            return Ok(());
+        }
+        let mut file = self.file.clone();
+        file.repair(self.next_number());
+        Box::pin(self.deploy(file)).await?;
+        // The manual does not say whether a release counts as failed while its service is still being restarted.
+        self.last_release = None;
+        Ok(())
     }
 
     pub(super) async fn deploy(&mut self, file: File) -> Result<(), Derailed> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::checks::routes::{Guard, Url};
-use crate::machine::containers::UNHEALTHY;
+use crate::machine::startup::{Bug, Conversion};
 use crate::projects::PUBLIC_IMAGE;
 use crate::random::{chance, magnitude, pick, try_pick, within};
 
@@ -60,8 +60,7 @@ pub(super) struct Route {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
-    Exits(Name),
-    Unhealthy(Name),
+    Server(Name, Bug),
     FailingJob,
 }
 
@@ -79,9 +78,15 @@ pub(super) enum Change {
     Override,
     BadServer,
     BadMigration,
+    /// A server converts its data before it is ready.
+    SlowConversion,
+    /// It exits half way through that.
+    FailedConversion,
+    /// A server exits soon after it has become ready.
+    Crash,
 }
 
-pub(super) const CHANGES: [Change; 11] = [
+pub(super) const CHANGES: [Change; 14] = [
     Change::Code,
     Change::Migration,
     Change::Setting,
@@ -93,6 +98,9 @@ pub(super) const CHANGES: [Change; 11] = [
     Change::Override,
     Change::BadServer,
     Change::BadMigration,
+    Change::SlowConversion,
+    Change::FailedConversion,
+    Change::Crash,
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +109,8 @@ pub(super) struct File {
     /// The code of the migration job, for which the site waits.
     pub(super) job: Option<u32>,
     pub(super) defect: Option<Defect>,
+    /// The latest conversion of each service. Later code still knows it.
+    conversions: BTreeMap<Name, Conversion>,
     pub(super) routes: BTreeMap<Url, Route>,
     pub(super) shares_host: bool,
     pub(super) has_override: bool,
@@ -117,6 +127,7 @@ impl File {
             services: BTreeMap::new(),
             job: chance(0.3).then_some(1),
             defect: None,
+            conversions: BTreeMap::new(),
             routes: (shares_host || chance(0.7)).then_some(home).into_iter().collect(),
             shares_host,
             has_override: false,
@@ -144,7 +155,7 @@ impl File {
     /// Corrects the defect of the last release, with new code.
     pub(super) fn repair(&mut self, code: u32) {
         match self.defect.take() {
-            Some(Defect::Exits(name) | Defect::Unhealthy(name)) => self.set_code(name, code),
+            Some(Defect::Server(name, _)) => self.set_code(name, code),
             Some(Defect::FailingJob) => self.job = Some(code),
             None => {}
         }
@@ -152,6 +163,15 @@ impl File {
 
     fn set_code(&mut self, name: Name, code: u32) {
         self.services.entry(name).and_modify(|service| service.code = code);
+    }
+
+    fn break_server(&mut self, name: Name, bug: Bug, code: u32) {
+        self.set_code(name, code);
+        self.defect = self.defect.or(Some(Defect::Server(name, bug)));
+    }
+
+    fn pick_with_volume(&self) -> Name {
+        *pick(self.services.iter().filter(|(_, own)| !own.volumes.is_empty())).0
     }
 
     /// `code` is a number that no earlier release has used.
@@ -166,10 +186,15 @@ impl File {
                 self.defect =
                     self.defect.or((change == Change::BadMigration).then_some(Defect::FailingJob));
             }
-            Change::BadServer => {
-                self.set_code(any, code);
-                self.defect =
-                    self.defect.or(Some(pick([Defect::Exits(any), Defect::Unhealthy(any)])));
+            Change::BadServer => self.break_server(any, pick([Bug::Exits, Bug::Unhealthy]), code),
+            Change::Crash => self.break_server(any, Bug::Crashes, code),
+            Change::FailedConversion => {
+                self.break_server(self.pick_with_volume(), Bug::FailsHalfWay, code);
+            }
+            Change::SlowConversion => {
+                let name = self.pick_with_volume();
+                self.set_code(name, code);
+                self.conversions.insert(name, Conversion::choose(code, true));
             }
             Change::Setting => self.snapshot_seconds = self.snapshot_seconds % 2 + 1,
             Change::Secret => self.change_secret(code),
@@ -202,7 +227,7 @@ impl File {
     }
 
     fn toggle_service(&mut self, name: Name, code: u32) {
-        if matches!(self.defect, Some(Defect::Exits(own) | Defect::Unhealthy(own)) if own == name) {
+        if matches!(self.defect, Some(Defect::Server(own, _)) if own == name) {
             return;
         }
         if self.services.remove(name).is_some() {
@@ -325,17 +350,19 @@ impl File {
     }
 
     fn service(&self, name: Name, own: &Instance) -> Value {
-        let defect = match self.defect {
-            Some(Defect::Exits(broken)) if broken == name => "true",
-            Some(Defect::Unhealthy(broken)) if broken == name => UNHEALTHY,
-            _ => "false",
+        let bug = match self.defect {
+            Some(Defect::Server(broken, bug)) if broken == name => Some(bug),
+            _ => None,
         };
         let served = self.routes.iter().filter(|(_, route)| route.service == name);
         let mut routes = Vec::from_iter(served.map(|(url, route)| self.route(*url, &route.rule)));
         routes.extend((0..self.redirects).filter(|_| name == "site").map(|page| {
             json!({"url": format!("http://old.test/pages/{page}"), "redirect": format!("http://wiki.test/articles/{page}")})
         }));
-        let mut service = container("serve", name, own.code, defect);
+        let mut service = container("serve", name, own.code, Bug::variable(bug));
+        if let Some(conversion) = self.conversions.get(name) {
+            service["environment"]["CONVERSION"] = json!(conversion.to_string());
+        }
         service["restart"] = json!("always");
         service["expose"] = json!([80]);
         service["healthcheck"] = json!({"test": "true", "interval": "1s"});

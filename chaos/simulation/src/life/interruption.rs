@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use flocker_replicate::Backend as _;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::checks::{Check, settled};
+use crate::checks::{Check, conversions, settled};
 use crate::cluster::{self, within};
 use crate::effects::Effect;
 use crate::faults::{AGENT_CRASH, FULL_DISK, Fault, ISOLATION, POWER_LOSS, STALLED_REPLICATION};
@@ -89,7 +90,9 @@ pub(super) async fn run(
     let mut running = std::pin::pin!(attempt(command));
     let (mut ended, mut struck) = (None, None);
     if is_struck {
-        let fault = choose_fault();
+        // A node that stays down shows whether the command waits for it.
+        let outlasts_command = cluster::machines().len() > 1 && chance(0.25);
+        let fault = if outlasts_command { POWER_LOSS } else { choose_fault() };
         // Most commands have few steps.
         let steps = random::within(0..pick([4, 8, 8, MAX_STEPS]));
         let (length, hits_step) = (seconds(2.0..20.0), chance(0.6));
@@ -100,7 +103,19 @@ pub(super) async fn run(
                 let machine = machine.filter(|_| hits_step).unwrap_or_else(|| pick(cluster::machines()));
                 struck = Some(fault.name);
                 history().interruptions.push((command.name, steps));
-                ended = Some(tokio::join!(&mut running, fault.during(machine, sleep(length))).0);
+                let (has_ended, end) = oneshot::channel::<()>();
+                let outage = async {
+                    sleep(length).await;
+                    if outlasts_command {
+                        end.await.ok();
+                    }
+                };
+                let rest = async {
+                    let result = running.as_mut().await;
+                    drop(has_ended);
+                    result
+                };
+                ended = Some(tokio::join!(rest, fault.during(machine, outage)).0);
             }
         }
     }
@@ -130,6 +145,7 @@ fn choose_fault() -> Fault {
 /// Waits for the cluster, and follows the advice of the error, and then that of status.
 async fn recover(command: &Command, ending: Ending, context: &str) -> Result<Ending, Derailed> {
     sleep(RESUMPTION).await;
+    conversions::wait().await;
     within(SETTLE_LIMIT / 3, settled::is_quiet).await.ok();
     let mut reports = Vec::new();
     if let Some(next) = operator::next_after(command, &ending.report) {

@@ -180,13 +180,14 @@ impl Expectation {
     }
 
     /// What is broken, or waits for a failed job, stays as it was. Any other service may have been updated.
+    /// A broken server stays down instead if the job may have written to its volume meanwhile.
     pub(super) fn partly_deployed(present: &Moment, file: &File) -> Self {
         let mut expectation = Self::of(&file.services, &present.data);
         if file.defect != Some(Defect::FailingJob) {
             expectation.data.migrate(file.job, false);
         }
         let stays = match file.defect {
-            Some(Defect::Exits(name) | Defect::Unhealthy(name)) => Some(name),
+            Some(Defect::Server(name, _)) => Some(name),
             Some(Defect::FailingJob) => Some("site"),
             None => None,
         };
@@ -197,11 +198,29 @@ impl Expectation {
             // A waiting service stops at once if its volumes change.
             let volumes = |services: &Services| services.get(name).map(|own| own.volumes.clone());
             let is_waiting = file.defect == Some(Defect::FailingJob) && stays == Some(name);
-            if is_waiting && volumes(&present.services) != volumes(&file.services) {
+            let may_be_paused = stays == Some(name) && name == "sql" && file.job.is_some();
+            if may_be_paused
+                || (is_waiting && volumes(&present.services) != volumes(&file.services))
+            {
                 options.push(None);
             }
         }
-        expectation.with_either_secret(&present.services, &file.services)
+        // What waits for a failed job keeps its secret too.
+        let waiting = expectation.services.get("site").cloned();
+        let waiting = waiting.filter(|_| file.defect == Some(Defect::FailingJob));
+        expectation = expectation.with_either_secret(&present.services, &file.services);
+        expectation.services.extend(waiting.map(|options| ("site", options)));
+        expectation
+    }
+
+    /// A site that had kept an earlier secret behind a failed job may return with the project's.
+    fn with_held_secret(mut self, target: &Services) -> Self {
+        let secret = target.get("sql").and_then(|own| own.secret);
+        if let Some(site) = target.get("site").filter(|own| own.secret.and(secret).is_some()) {
+            let options = self.services.entry("site").or_default();
+            options.push(Some(Instance { secret, ..site.clone() }));
+        }
+        self
     }
 
     /// Secrets belong to the project, so a service that alone keeps or regains a definition may have either value.
@@ -221,7 +240,7 @@ impl Expectation {
     pub(super) fn code_of(target: &Moment, present: &Moment) -> Self {
         let mut expectation = Self::of(&target.services, &present.data);
         expectation.data.migrate(target.job, false);
-        expectation
+        expectation.with_held_secret(&target.services)
     }
 
     /// What ran then, on its data. A volume that was added since keeps its own.
@@ -240,7 +259,7 @@ impl Expectation {
             );
         }
         data.migrate(target.job, false);
-        Self::of(&target.services, &data)
+        Self::of(&target.services, &data).with_held_secret(&target.services)
     }
 
     /// One service has its earlier definition, and perhaps the data that it had then.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use flocker::engine::exec::Output;
-use flocker::engine::{Ended, Exit, Instance, Launch, ProcessGroup, Stop};
+use flocker::engine::{Activity, Ended, Exit, Instance, Launch, ProcessGroup, Stop};
 use flocker::guard::table::{Action, Event, Table};
 use flocker::guard::wire::{Reply, Request};
 use flocker_base::{BootTime, Clock as _, Incarnation, ServiceId};
@@ -14,15 +14,16 @@ use flocker_simulator::{NodeClock, now};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::memory::Memory;
+use super::startup::{Bug, Progress};
 use crate::checks;
 use crate::history::{Write, history};
 use crate::life::application;
 use crate::projects::Service;
-use crate::random::{millis, seconds, try_pick};
+use crate::random::{seconds, try_pick};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
-/// The value of `BROKEN` with which a server runs, and fails its health check.
-pub(crate) const UNHEALTHY: &str = "unhealthy";
+/// An update has passed when its instance has been ready for so long: its `monitor`, and a margin.
+const PROOF: Duration = Duration::from_secs(4);
 const HEALTH_CHECK_RETRIES: Duration = Duration::from_secs(2);
 const FROZEN_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) const KILLED: Ended = Ended::Code(137);
@@ -37,7 +38,9 @@ pub(crate) struct Container {
     pub(crate) started: Duration,
     boot_time: BootTime,
     pub(crate) is_ready: bool,
-    ready_at: Duration,
+    pub(super) ready_at: Duration,
+    pub(super) progress: Option<Progress>,
+    pub(super) activity: Activity,
     pub(super) has_been_ready: bool,
     /// When and how it will exit.
     pub(crate) exit: Option<(Duration, Ended)>,
@@ -86,8 +89,7 @@ impl Container {
     }
 
     pub(super) fn is_unhealthy(&self) -> bool {
-        self.launch.environment["BROKEN"] == UNHEALTHY
-            && now() >= self.started + HEALTH_CHECK_RETRIES
+        self.bug() == Some(Bug::Unhealthy) && now() >= self.started + HEALTH_CHECK_RETRIES
     }
 
     /// The directory that it has at `/data`.
@@ -146,6 +148,7 @@ impl Container {
             started: self.started,
             at: now(),
             is_on_exit: self.is_stopping,
+            is_proven: self.is_ready && now() >= self.ready_at + PROOF,
         };
         let number = checks::data::record(write, self.last_write);
         if self.last_write.replace(number).is_none() {
@@ -200,6 +203,8 @@ impl Containers {
             boot_time: self.clock.boot(),
             is_ready: false,
             ready_at: now() + seconds(0.1..2.0),
+            progress: None,
+            activity: Activity::default(),
             has_been_ready: false,
             exit: None,
             is_stopping: false,
@@ -215,15 +220,6 @@ impl Containers {
             next_write: now(),
             last_write: None,
         };
-        let is_broken = container.launch.environment["BROKEN"] == "true";
-        if container.is_job() {
-            container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(is_broken.into())));
-        } else if container.launch.environment["BROKEN"] == UNHEALTHY {
-            container.ready_at = Duration::MAX;
-        } else if is_broken {
-            container.ready_at = Duration::MAX;
-            container.exit = Some((now() + millis(100..900), Ended::Code(1)));
-        }
         let mounts =
             container.launch.container.iter().flat_map(|container| &container.spec.options.mounts);
         for member in mounts.filter_map(|mount| mount.part()?.member.as_ref()) {
@@ -232,6 +228,12 @@ impl Containers {
         container.note(&format!("starts release {}", container.release));
         checks::on_start(&container);
         checks::layers::on_start(&container);
+        if container.is_job() {
+            let fails = container.bug() == Some(Bug::Exits);
+            container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(fails.into())));
+        } else {
+            container.begin_startup();
+        }
         self.docker_stops.send_if_modified(|stops| stops.remove(&group.service));
         self.running.entry(group.service).or_insert(container)
     }
@@ -347,16 +349,23 @@ impl Containers {
         for (id, container) in
             self.running.iter_mut().filter(|(_, own)| !own.is_fenced && !own.is_frozen)
         {
+            let can_write = !is_disk_full && !container.is_docker_stopped;
+            if can_write {
+                container.convert();
+            }
             let exit = container.exit.filter(|(at, _)| now >= *at);
             if !container.is_ready && now >= container.ready_at {
                 container.is_ready = true;
+                if !container.is_job() {
+                    container.end_startup(can_write);
+                }
                 self.changed.send_replace(());
             }
             let is_due = now >= container.next_write || exit.is_some();
-            let can_write = !is_disk_full && !container.is_docker_stopped;
             if is_due
                 && can_write
                 && !container.is_cut_off
+                && !container.is_converting()
                 && container.launch.command[0] == "write"
             {
                 container.write();

@@ -12,8 +12,8 @@ use flocker::engine::exec::Output;
 use flocker::engine::layer::Layers;
 use flocker::engine::server::Server;
 use flocker::engine::{
-    Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch, LaunchGate,
-    LogQuery, Order, ProcessGroup, Session, Stats, Stop,
+    Activity, Attached, CheckState, Ended, Engine, EngineError, Exit, Hold, Instance, Launch,
+    LaunchGate, LogQuery, Order, ProcessGroup, Session, Stats, Stop,
 };
 use flocker::guard::table::Event;
 use flocker_base::ServiceId;
@@ -262,14 +262,15 @@ impl Engine for SimulatedEngine {
     }
 
     fn check(&self, service: ServiceId) -> CheckState {
-        match self.with(service, |container| container.is_unhealthy()) {
-            Ok(true) => CheckState::Failing("its health check failed".to_owned()),
+        match self.with(service, |own| (own.is_unhealthy(), own.is_converting())) {
+            Ok((true, _)) => CheckState::Failing("its health check failed".to_owned()),
+            Ok((_, true)) => CheckState::Starting,
             _ => CheckState::Passing,
         }
     }
 
     async fn listens(&self, service: ServiceId) -> Option<bool> {
-        self.with(service, |container| container.is_unhealthy()).ok()?.then_some(true)
+        self.with(service, |own| own.is_unhealthy() || own.is_converting()).ok()?.then_some(true)
     }
 
     async fn run(&self, service: ServiceId, _: &[String], _: Duration) -> Result<(), EngineError> {
@@ -302,6 +303,10 @@ impl Engine for SimulatedEngine {
 
     async fn stats(&self, service: ServiceId) -> Result<Stats, EngineError> {
         self.with(service, |_| Stats::default())
+    }
+
+    async fn activity(&self, service: ServiceId) -> Result<Activity, EngineError> {
+        self.with(service, |container| container.activity)
     }
 
     fn docker_stops(&self) -> watch::Receiver<BTreeSet<ServiceId>> {

@@ -10,12 +10,15 @@ use super::Command;
 use crate::checks::promises::Promise;
 use crate::cluster::{self, query};
 use crate::machine::Machine;
+use crate::machine::startup::{Bug, Conversion};
 use crate::projects::{COPY, PAIR, PRIMARY, Release, SHOP, Service, servers};
 use crate::random::{chance, pick, try_pick, within};
 
 pub(crate) const ADD_NODE: &str = "add node";
-/// The one operation that must not succeed.
-pub(crate) const BROKEN_RELEASE: &str = "broken release";
+const BROKEN_RELEASE: &str = "broken release";
+const FAILED_MIGRATION: &str = "failed migration";
+const CRASHING_RELEASE: &str = "crashing release";
+const SLOW_MIGRATION: &str = "slow migration";
 pub(crate) const FROM_REPLICA: &str = "replace from replica";
 const MAX_MACHINES: usize = 4;
 
@@ -77,6 +80,9 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("project rollback", "-p rollback --all --yes").after(&["deploy"]),
     operation("project data rollback", "-p rollback --all --data --yes").after(&["deploy"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
     operation("return to a point", "-p rollback --all --point POINT --data --yes").after(&["restore point"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation(SLOW_MIGRATION, "deploy --wait"),
+    operation(FAILED_MIGRATION, "deploy --wait"),
+    operation(CRASHING_RELEASE, "deploy --wait"),
 ];
 
 /// These are for nodes that are down.
@@ -144,6 +150,16 @@ pub(crate) const QUIET: &[Operation] = &[
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Operation> {
     [DISRUPTIVE, EMERGENCY, QUIET].into_iter().flatten()
+}
+
+/// What is wrong with the release of an operation that must not succeed.
+pub(crate) fn bug_of(name: &str) -> Option<Bug> {
+    match name {
+        BROKEN_RELEASE => Some(Bug::Exits),
+        FAILED_MIGRATION => Some(Bug::FailsHalfWay),
+        CRASHING_RELEASE => Some(Bug::Crashes),
+        _ => None,
+    }
 }
 
 /// What a command is aimed at.
@@ -272,9 +288,13 @@ impl Operation {
     }
 
     fn release(&self, target: &Target) -> Release {
-        let release = Release::next(target.service.project);
+        let release = Release { bug: bug_of(self.name), ..Release::next(target.service.project) };
         match self.name {
-            BROKEN_RELEASE => Release { is_broken: true, ..release },
+            SLOW_MIGRATION => {
+                // Members convert one after the other.
+                let conversion = Conversion::choose(release.number, release.project == SHOP);
+                Release { conversion: Some(conversion), ..release }
+            }
             "grow" => Release { is_grown: true, ..release },
             "storage change" => {
                 Release { storage: Some(if chance(0.6) { "dir" } else { "pool" }), ..release }

@@ -115,7 +115,7 @@ impl Totals {
             let Coverage { begun, succeeded, beside_operation, beside_fault } =
                 self.coverage.get(name).copied().unwrap_or_default();
             let overlaps = !must_overlap || (beside_operation > 0 && beside_fault > 0);
-            let has_worked = succeeded > 0 || name == operations::catalog::BROKEN_RELEASE;
+            let has_worked = succeeded > 0 || operations::catalog::bug_of(name).is_some();
             let mark = if has_worked && overlaps { "" } else { "  NOT COVERED" };
             is_complete &= mark.is_empty();
             println!(

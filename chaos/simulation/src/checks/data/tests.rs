@@ -25,6 +25,7 @@ fn history_with(project: &'static str, line: &str, outcome: Outcome, found: usiz
         started: Duration::ZERO,
         at: Duration::from_secs(second as u64),
         is_on_exit: false,
+        is_proven: true,
     }));
     history.actions.push(Action {
         name: "command",
@@ -103,6 +104,19 @@ fn a_snapshot_rollback_explains_only_the_data_of_its_snapshot() {
     assert_eq!(verdict(&history), Some(Explanation::Exact(0)));
     history.targets.insert((0, DB), Some(6));
     assert_eq!(verdict(&history), None);
+}
+
+#[test]
+fn a_failed_update_explains_only_all_of_its_own_writes_before_it_has_passed() {
+    let mut history = history_with(SHOP, "deploy", Outcome::Unknown, 10);
+    history.writes[11..20].iter_mut().for_each(|write| write.release = 2);
+    assert_eq!(verdict(&history), None, "it has passed");
+    history.writes[11..20].iter_mut().for_each(|write| write.is_proven = false);
+    assert_eq!(verdict(&history), Some(Explanation::FailedUpdate));
+    for found in [9, 11] {
+        history.writes[20].previous = Some(found);
+        assert_eq!(verdict(&history), None, "{found}");
+    }
 }
 
 #[test]
