@@ -228,9 +228,11 @@ pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
         {
             true
         }
-        // As in Compose, a job that was killed does not run again by itself.
-        ProblemKind::ServiceDown
-            if problem.entry.text.contains("migrate exited with code 137")
+        // As in Compose, a job that was killed does not run again by itself. Its dependants wait for it.
+        ProblemKind::ServiceDown | ProblemKind::UpdateStalled
+            if ["migrate exited with code 137", "migrate to complete, which has failed"]
+                .iter()
+                .any(|words| problem.entry.text.contains(words))
                 && history().actions.iter().any(|action| action.name == "container crash") =>
         {
             true
