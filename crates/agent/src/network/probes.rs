@@ -9,12 +9,16 @@ use flocker_base::sync::locked;
 use flocker_network::State;
 use flocker_network::admission::{MAX_WAIT, Probe};
 use flocker_network::kernel::sockets;
+use flocker_tasks::spawn_blocking;
 
 use crate::context::{Context, trials};
 use crate::state::network::{Container, Stage};
 
 /// A server may open its other ports this long after the one that made it ready.
 const PORT_GRACE: Duration = Duration::from_secs(3);
+/// The states of a socket in `/proc/PID/net/tcp` in which it has no peer.
+const SYN_SENT: &str = "02";
+const LISTEN: &str = "0A";
 
 pub(super) fn state(cx: &Context, container: &mut Container) -> State {
     let (mut state, id, now) = (State::default(), container.instance, cx.now());
@@ -88,4 +92,59 @@ pub(crate) fn listening_ports(cx: &Context, instance: ServiceId) -> Option<BTree
         own.namespace().filter(|_| own.joined.as_ref().is_some_and(|it| !it.is_sandboxed))?
     };
     sockets::listening_ports(&namespace).ok()
+}
+
+/// Whether a local instance has a TCP connection that it has opened itself, or has just closed one. False if its
+/// sockets cannot be seen.
+pub(crate) async fn reaches_out(cx: &Context, instance: ServiceId) -> bool {
+    let Some(pid) = pid_of(cx, instance) else { return false };
+    let reading = spawn_blocking(move || {
+        let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{name}"));
+        let tables = ["tcp", "tcp6"].map(|name| read(name).unwrap_or_default());
+        has_outgoing(&tables.concat())
+    });
+    reading.await.unwrap_or(false)
+}
+
+fn pid_of(cx: &Context, instance: ServiceId) -> Option<u32> {
+    let containers = &cx.network.local().containers;
+    let own = containers.iter().find(|it| it.stage == Stage::Active && it.instance == instance)?;
+    Some(own.joined.as_ref()?.pid)
+}
+
+/// Whether the text of `/proc/PID/net/tcp` lists a connection to another address that no listener has accepted.
+fn has_outgoing(table: &str) -> bool {
+    let mut listening = BTreeSet::new();
+    let mut connected = BTreeSet::new();
+    for line in table.lines() {
+        let fields: Vec<&str> = line.split_whitespace().take(4).collect();
+        let [_, local, remote, state] = fields[..] else { continue };
+        let Some((own, port)) = local.split_once(':') else { continue };
+        let Some((peer, _)) = remote.split_once(':') else { continue };
+        if state == LISTEN {
+            listening.insert(port);
+        } else if state != SYN_SENT && peer != own {
+            connected.insert(port);
+        }
+    }
+    !connected.is_subset(&listening)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_connection_that_it_has_opened_to_another_address_is_outgoing() {
+        let listener = "sl local_address rem_address st\n0: 00000000:0050 00000000:0000 0A\n";
+        for (what, socket, expected) in [
+            ("a probe", "1: 020012AC:0050 010012AC:C350 06", false),
+            ("a health check", "1: 0100007F:C350 0100007F:0050 06", false),
+            ("an attempt", "1: 020012AC:C350 030012AC:18EB 02", false),
+            ("a queue", "1: 020012AC:C350 030012AC:18EB 01", true),
+            ("a finished request", "1: 020012AC:C350 030012AC:18EB 06", true),
+        ] {
+            assert_eq!(has_outgoing(&format!("{listener}{socket}")), expected, "{what}");
+        }
+    }
 }

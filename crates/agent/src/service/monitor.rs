@@ -8,6 +8,7 @@ use flocker_engine::{CheckState, EngineError, Instance};
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
 use flocker_records::instance::{Command, Condition, Event, Hold, Life, Terms, Unready, limits};
+use flocker_records::trials::{Stage, undecided};
 use flocker_records::{lifecycle, updates};
 use flocker_tasks::SpawnBoxed as _;
 use tokio::task::{AbortHandle, JoinSet};
@@ -15,7 +16,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::startup::Start;
 use super::work::Observer;
 use crate::context::{Context, trials};
+use crate::network::probes::reaches_out;
 use crate::state;
+use crate::state::trials::Request;
 
 /// A task for each instance, by its id, its process and its start.
 #[derive(Default)]
@@ -102,6 +105,9 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
         if life.condition.is_routable {
             start.routable.cancel();
         }
+        if life.condition.is_healthy() && terms.monitor.is_some() {
+            Box::pin(note_outgoing(&cx, &service.spec)).await;
+        }
         let observed =
             Box::pin(observer.follow(&mut life, &terms, || is_suspended(&cx, &instance)));
         if let Some(command) = observed.await {
@@ -119,6 +125,15 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
             Event::Ready => limits::IDLE_INTERVAL,
         };
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// A ready version that connects to others may fetch work from them, as from a queue. They count as its clients.
+async fn note_outgoing(cx: &Context, service: &ServiceSpec) {
+    let is_closed =
+        undecided(&cx.map_view(), service).is_some_and(|trial| trial.stage == Stage::Closed);
+    if is_closed && reaches_out(cx, service.id).await {
+        cx.services.trials.request(Request::Admit(service.id));
     }
 }
 
