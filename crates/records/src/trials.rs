@@ -239,25 +239,6 @@ impl Trial {
             Stage::Closed | Stage::Open { .. } | Stage::Over => return None,
         })
     }
-
-    /// The commands between which the user must choose, if there are any.
-    pub fn choices(&self, service: &ServiceSpec) -> Option<String> {
-        let name = &service.name;
-        let is_member = service.options().ensemble().is_some();
-        if self.pause.is_some() {
-            let scope = if is_member { "--all" } else { name.as_str() };
-            return Some(format!(
-                "to run the previous version on the earlier data: flocker rollback {scope} --data; \
-                 on the present data: flocker rollback {name}"
-            ));
-        }
-        (self.has_served() && !is_member).then(|| {
-            format!(
-                "to go on with the present data, repair the new version: flocker deploy; \
-                 to roll its data back too: flocker rollback {name} --data"
-            )
-        })
-    }
 }
 
 /// The service's newest trial on its present volume, with the node that has recorded it.

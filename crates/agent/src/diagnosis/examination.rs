@@ -7,7 +7,6 @@ use std::time::Duration;
 use flocker_api::{Liveness, ProblemId, RouteStatus, ServiceState, Status, Subject, VolumeState};
 use flocker_base::Name;
 use flocker_documents::finding::{Finding, Kind};
-use flocker_records::trials;
 use flocker_records::view::networks_of;
 
 use super::status::causes::Group;
@@ -17,14 +16,13 @@ use super::{
     planned, recovery, removal, reports, shared_storage,
 };
 use crate::context::Context;
-use crate::service::updates::all_failures;
+use crate::service::updates::{all_failures, choices};
 
 fn examine_updates(cx: &Context, found: &mut Vec<Finding>) {
     let view = cx.map_view();
     for (service, mut text) in all_failures(&view) {
         let name = &service.name;
-        let choices = trials::of_failure(&view, service).and_then(|trial| trial.choices(service));
-        text.extend(choices.map(|choices| format!("; {choices}")));
+        text.extend(choices(&view, service).map(|choices| format!("; {choices}")));
         let summary = format!("the update of service {name} has failed");
         let failed = Finding::warning(Kind::UpdateFailed.of_service(name), summary);
         found.push(Finding { text, ..failed.command(format!("flocker service logs {name}")) });

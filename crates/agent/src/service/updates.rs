@@ -12,6 +12,7 @@ use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{
     FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
 };
+use flocker_plan::model::Decode as _;
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::trials::{self, Trial};
 use flocker_records::updates::{self, Pending};
@@ -128,7 +129,26 @@ pub fn failure(view: &MapView, service: ServiceId) -> Option<String> {
     failures(view).find(|((id, _), ..)| *id == service).map(|(_, _, (_, text))| text)
 }
 
-/// All such sentences.
+/// The commands between which the user must choose after that failure, if there are any.
+pub fn choices(view: &MapView, service: &ServiceSpec) -> Option<String> {
+    let trial = trials::of_failure(view, service)?;
+    let name = &service.name;
+    if trial.pause.is_some() {
+        let with_data = super::work::give_up_command(view, service)?;
+        return Some(format!(
+            "to run the previous version on the earlier data: {with_data}; \
+             on the present data: flocker rollback /{name}"
+        ));
+    }
+    (trial.has_served() && service.options().ensemble().is_none()).then(|| {
+        format!(
+            "to go on with the present data, repair the new version: flocker deploy; \
+             to roll its data back too: flocker rollback {name} --data"
+        )
+    })
+}
+
+/// The sentences of all failed updates.
 pub fn all_failures(view: &MapView) -> impl Iterator<Item = (&ServiceSpec, String)> {
     failures(view).map(|(_, service, (_, text))| (service, text))
 }

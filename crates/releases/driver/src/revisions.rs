@@ -3,7 +3,7 @@
 use flocker_agent::context::Context;
 use flocker_agent::context::error::of_map;
 use flocker_agent::context::lookup::find_service;
-use flocker_agent::service::updates::failure;
+use flocker_agent::service::updates::{choices, failure};
 use flocker_api::{ApiError, FieldChange, RevisionEntry, RevisionList};
 use flocker_base::Name;
 use flocker_gossip::map::{Edit, MapView};
@@ -43,8 +43,7 @@ pub fn failed(view: &MapView, service: &ServiceSpec) -> Option<ApiError> {
     let is_paused = updates::pending(view, current).is_some_and(|it| it.failure.is_some());
     let history = updates::history(view, service.id);
     let trial = trials::of_failure(view, current);
-    let choices = trial.as_ref().and_then(|trial| trial.choices(current));
-    let mut next = choices.map(|choices| format!("; {choices}")).unwrap_or_default();
+    let mut next = choices(view, current).map(|choices| format!("; {choices}")).unwrap_or_default();
     if updates::rolled_back(view, current).is_some() {
         // A member would forget writes and votes that the others count on.
         let can_go_back = history.last().is_some_and(|it| it.snapshot.id().is_some())

@@ -204,7 +204,7 @@ async fn an_update_that_has_changed_a_shared_volume_is_paused() {
     let error = fail(node, &new).await;
     assert!(error.message.contains("is paused"), "{error}");
     assert!(error.message.contains("another container may have written"), "{error}");
-    assert!(error.hint.contains("flocker rollback app --data"), "{}", error.hint);
+    assert!(error.hint.contains("flocker rollback /app --data"), "{}", error.hint);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(node.service("app").command, [NEVER_READY]);
 
@@ -263,7 +263,7 @@ async fn a_member_that_has_changed_its_data_keeps_it_and_its_new_version() {
     let (node, new) = update(&cluster, layout, NEVER_READY).await;
     set_orders(&cluster, "half");
     let error = fail(node, &new).await;
-    assert!(error.hint.contains("flocker rollback --all --data"), "{error}: {}", error.hint);
+    assert!(error.hint.contains("flocker rollback --all -p "), "{error}: {}", error.hint);
     let service = node.service("app");
     assert!(updates::pending(&node.cx.map_view(), &service).is_some());
     assert_eq!(orders(&cluster), "half");
