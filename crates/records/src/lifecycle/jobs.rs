@@ -12,6 +12,7 @@ use flocker_plan::model::Decode as _;
 use super::{is_met, named};
 
 /// One of those jobs that has yet to succeed. The search does not continue through an optional dependency.
+/// A job that runs only in one-off containers does not count, because it never records an exit.
 pub(super) fn unfinished(view: &MapView, service: &ServiceSpec) -> Option<Dependency> {
     let mut seen = BTreeSet::from([service.id]);
     let mut left = vec![service];
@@ -20,7 +21,7 @@ pub(super) fn unfinished(view: &MapView, service: &ServiceSpec) -> Option<Depend
             let is_optional = dependant.options().setup().optional.contains(&dependency.service);
             let services = named(view, &dependency.service);
             if dependency.condition == Condition::Completed
-                && !services.is_empty()
+                && services.iter().any(|job| !job.options().is_one_off_only())
                 && !is_met(view, dependency, is_optional)
             {
                 return Some(dependency.clone());

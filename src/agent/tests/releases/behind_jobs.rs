@@ -165,3 +165,20 @@ async fn a_new_scheduled_job_keeps_its_times_until_the_job_succeeds() {
     end_job(&cluster, 0).await;
     assert!(history().runs[0].scheduled < ended);
 }
+
+#[tokio::test]
+async fn a_scheduled_job_does_not_wait_for_a_job_that_runs_on_demand() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    let on_demand = |request: &mut ProjectRequest| {
+        let deployment = &mut request.project.deployment;
+        deployment.secrets[0].source = SecretSource::Value(SecretValue::new("old".into()));
+        let job = deployment.services.iter_mut().find(|job| job.name.as_str() == "migrate");
+        job.unwrap().engine.options_mut().unwrap().change_behaviour(|own| own.on_demand = true);
+    };
+    cluster.try_up_as("test", &file("1").to_string(), on_demand).await.unwrap();
+    sleep(MINUTE * 2).await;
+    for job in ["purge", "report"] {
+        assert_ne!(History::of(&node.cx.map_view(), node.service(job).id).runs, [], "{job}");
+    }
+}
