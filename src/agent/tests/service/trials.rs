@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flocker_agent::context::trials::admit;
 use flocker_agent::service::progress::replicate;
+use flocker_agent::volume::one_off::Slot;
 use flocker_records::updates;
 use tokio::sync::mpsc;
 
@@ -193,6 +194,21 @@ async fn only_the_members_that_it_can_write_to_go_back() {
     cluster.running("other").await;
     assert_eq!(orders(&cluster), "500");
     assert_eq!(cluster.files("other", "/files"), ["upload"]);
+}
+
+#[tokio::test]
+async fn a_run_that_never_ends_delays_the_set_back_only_for_a_while() {
+    let cluster = deployed(BESIDE).await;
+    let (node, new) = update(&cluster, BESIDE, NEVER_READY).await;
+    set_orders(&cluster, "half");
+    let other = node.service("other");
+    Box::pin(Slot::start_detached(&node.cx, &other, |_| {})).await.expect("starts");
+    node.engine.exit(new.service, 1);
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert!(branches(node, &new).is_empty(), "the run has time to finish");
+    started(&cluster, "v1").await;
+    cluster.running("other").await;
+    assert_eq!(orders(&cluster), "500");
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use flocker_base::{Head, Name, VolumeId};
 use flocker_gossip::model::ServiceSpec;
-use flocker_records::groups;
 use flocker_records::trials::{self, Change, Parts, Stage, Trial};
+use flocker_records::{ensembles, groups};
 use flocker_replicate::tree::{self, Difference, FileInfo, FileKind, Tree};
 use flocker_replicate::{BackendError, Guid};
 use flocker_tasks::spawn_blocking;
@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::context::error::StepError;
 use crate::context::trials::{amend, synchronise};
 use crate::state::events::About;
+use crate::state::gate::Permit;
 use crate::volume::{members, services, set_back};
 
 /// So much of a file's start, and of its earlier end, must be the same for it to count as appended to.
@@ -26,6 +27,9 @@ const SAMPLE_BYTES: u32 = 64 << 10;
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(300);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const SEND_RETRY: Duration = Duration::from_secs(1);
+/// How long jobs and runs on the volume have to finish before they are stopped.
+const WORK_TIMEOUT: Duration = Duration::from_secs(30);
+const WORK_RETRY: Duration = Duration::from_millis(250);
 
 /// The snapshot with the volume's present state.
 pub(super) async fn snapshot(cx: &Context, volume: VolumeId) -> Result<(Guid, Head), StepError> {
@@ -138,8 +142,7 @@ async fn replace(
     if compare(cx, volume, trial).await? == Change::None {
         return Ok(None);
     }
-    cx.refresh_instances().await;
-    let permit = members::permit_or_restart(cx, volume, |_| true)?;
+    let permit = Box::pin(permit_after_work(cx, volume)).await?;
     Box::pin(services::stop_all(cx, volume, &permit)).await?;
     let view = cx.map_view();
     let branch = match &trial.parts {
@@ -155,6 +158,24 @@ async fn replace(
     cx.replicator.refresh(volume).await?;
     snapshot(cx, volume).await?;
     Ok(branch)
+}
+
+/// A job or a run may be waiting for the failed service, which cannot start before its data is back. So they get
+/// only a limited time.
+async fn permit_after_work(cx: &Context, volume: VolumeId) -> Result<Permit, StepError> {
+    let deadline = cx.now() + WORK_TIMEOUT;
+    while cx.now() < deadline {
+        cx.refresh_instances().await;
+        match members::permit_or_restart(cx, volume, |_| true) {
+            Err(obstacle) if obstacle.is_work() => {}
+            outcome => return outcome.map_err(StepError::Blocked),
+        }
+        tokio::time::sleep(WORK_RETRY).await;
+        cx.holds(volume).ok_or(StepError::LeaseEnded(volume))?;
+    }
+    // A member of an ensemble still needs its turn.
+    let member = ensembles::member_with(&cx.map_view(), volume).map(|member| member.id);
+    members::permit_or_restart(cx, volume, |id| Some(id) == member).map_err(StepError::Blocked)
 }
 
 async fn restore(
