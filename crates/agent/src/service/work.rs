@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flocker_base::ServiceId;
 use flocker_documents::finding::{Finding, Kind};
-use flocker_engine::{CheckState, Instance};
+use flocker_engine::{Activity, CheckState, EngineError, Instance};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::instance::work::Observation;
@@ -72,18 +72,20 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Returns the signs of work, or `None` if the counters cannot be read.
+    /// Returns the signs of work, or `None` if the instance is gone.
     async fn observe(&self, observation: Observation) -> Option<Vec<&'static str>> {
         let cx = self.cx;
         let id = self.instance.service;
         let pause = cx.engine.pause_checks(id).await;
         sleep(SETTLE).await;
-        let before = cx.engine.activity(id).await.ok()?;
+        let mut first = cx.engine.activity(id).await.ok();
         let end = cx.now() + observation.longest;
         loop {
             let left = end.saturating_since(cx.now());
             sleep(left.min(READING_INTERVAL)).await;
-            let signs = observation.signs(&before, &cx.engine.activity(id).await.ok()?);
+            let reading = cx.engine.activity(id).await;
+            let compare = |before: &Activity, after: &Activity| observation.signs(before, after);
+            let signs = signs_since(&mut first, reading, compare)?;
             if !signs.is_empty() {
                 return Some(signs);
             }
@@ -107,6 +109,26 @@ impl<'a> Observer<'a> {
         let has_listened = listens();
         while !is_suspended() && (has_passed || !passes()) && (has_listened || !listens()) {
             sleep(INTERRUPT_INTERVAL).await;
+        }
+    }
+}
+
+/// Compares a reading with the first that has succeeded. One that fails is no sign of work, or else the instance would
+/// never get a verdict. Returns `None` if the instance is gone.
+fn signs_since(
+    first: &mut Option<Activity>,
+    reading: Result<Activity, EngineError>,
+    compare: impl FnOnce(&Activity, &Activity) -> Vec<&'static str>,
+) -> Option<Vec<&'static str>> {
+    match reading {
+        Ok(latest) => {
+            let before = *first.get_or_insert(latest);
+            Some(compare(&before, &latest))
+        }
+        Err(EngineError::NotHere { .. }) => None,
+        Err(error) => {
+            tracing::debug!(%error, "cannot read the counters of an unready instance");
+            Some(Vec::new())
         }
     }
 }
@@ -152,6 +174,29 @@ pub(crate) fn findings(cx: &Context, view: &MapView) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_reading_is_no_sign_and_hides_no_later_one() {
+        let service = ServiceId::from_bytes([1; 16]);
+        let failure = || {
+            let source = std::io::Error::other("refused");
+            EngineError::System { action: "measure", service, source }
+        };
+        let with_files = |files| Activity { files, ..Activity::default() };
+        let mut first = None;
+        for (reading, expected) in [
+            (Err(failure()), Some(vec![])),
+            (Ok(with_files(1)), Some(vec![])),
+            (Err(failure()), Some(vec![])),
+            (Ok(with_files(2)), Some(vec!["writes"])),
+            (Err(EngineError::NotHere { service }), None),
+        ] {
+            let signs = signs_since(&mut first, reading, |before, after| {
+                Vec::from_iter((before != after).then_some("writes"))
+            });
+            assert_eq!(signs, expected);
+        }
+    }
 
     #[test]
     fn the_description_changes_once_a_minute() {
