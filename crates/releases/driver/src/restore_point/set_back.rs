@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flocker_agent::catalog::browse::{self, Found};
-use flocker_agent::catalog::selector;
+use flocker_agent::catalog::{inventory, selector};
 use flocker_agent::context::{Context, lookup};
 use flocker_agent::service::gate;
 use flocker_api::{ApiError, ErrorCode, VolumeChanged};
@@ -132,7 +132,13 @@ impl DataPlan {
             match browse::find(cx, &volume.name, &selector::id(&snapshot)).await {
                 Ok(found) => candidates.push(found),
                 Err(error) if error.code == ErrorCode::NotFound => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    let listed = Box::pin(inventory::snapshots(cx, master, volume.id)).await;
+                    let on_master = Vec::from_iter(listed.iter().flatten().map(|info| info.guid));
+                    if !is_dispensable(snapshot, saved.snapshots(), &on_master) {
+                        return Err(error);
+                    }
+                }
             }
         }
         let found = candidates.into_iter().min_by_key(|it| !it.snapshot.nodes.contains(&master));
@@ -272,6 +278,15 @@ pub(crate) async fn members_in(
     .await
 }
 
+/// Whether the master lacks this candidate and has another, which is then chosen whatever the replicas have.
+fn is_dispensable(
+    snapshot: Guid,
+    mut candidates: impl Iterator<Item = Guid>,
+    on_master: &[Guid],
+) -> bool {
+    !on_master.contains(&snapshot) && candidates.any(|other| on_master.contains(&other))
+}
+
 fn is_mounted(services: &[ServiceSpec], volume: VolumeId) -> bool {
     services.iter().any(|service| service.volume_id() == Some(volume))
 }
@@ -297,4 +312,24 @@ fn removed(point: &RestorePoint, volume: &Name) -> ApiError {
 fn lost(point: &RestorePoint, volume: &Name) -> ApiError {
     let text = format!("no live node has volume {volume} as of restore point {}", point.name);
     ApiError::not_found(text).hint("choose another one: flocker history")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_replica_matters_unless_the_master_has_only_the_other_candidate() {
+        let after_exit: Guid = [1; 16];
+        let before_exit: Guid = [2; 16];
+        for (on_master, expected) in [
+            (vec![before_exit], true),
+            (vec![before_exit, after_exit], false),
+            (vec![[3; 16]], false),
+            (vec![], false),
+        ] {
+            let candidates = [after_exit, before_exit].into_iter();
+            assert_eq!(is_dispensable(after_exit, candidates, &on_master), expected);
+        }
+    }
 }
