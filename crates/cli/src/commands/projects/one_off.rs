@@ -1,13 +1,13 @@
 //! `flocker run`.
 
-use flocker_api::{ApiError, ClusterNames, ErrorCode};
+use flocker_api::{ApiError, ClusterNames, ErrorCode, ServiceState};
 use flocker_base::Name;
 use flocker_manifest::{loader, split_words};
 use flocker_protocol::session::Action;
 
 use super::{lifecycle, members, session};
 use crate::args::projects::Run;
-use crate::commands::{Context, deploy, services};
+use crate::commands::{Context, MAY_GO_ON, READING, deploy, services, unless_interrupted};
 use crate::names::{self, Scope, Spelled};
 use crate::output::{self, Ended};
 use crate::render::values::clean;
@@ -95,7 +95,55 @@ async fn prepare(context: &Context, spelled: &Spelled, args: &Run) -> Result<Nam
     }
     deployed.retain(|name| *name != service);
     if !deployed.is_empty() {
-        deploy::until_ready(context, deployed).await?;
+        Box::pin(await_dependencies(context, &all, deployed)).await?;
     }
     Ok(service)
+}
+
+/// The agent's wait also fails for a crash loop elsewhere in the project, which the command may be about to repair.
+async fn await_dependencies(
+    context: &Context,
+    all: &ClusterNames,
+    dependencies: Vec<Name>,
+) -> Result<(), ApiError> {
+    let needed = Vec::from_iter(dependencies.iter().flat_map(|name| members(all, name)));
+    let Err(error) = deploy::until_ready(context, dependencies).await else { return Ok(()) };
+    if !matches!(error.code, ErrorCode::Internal | ErrorCode::TimedOut) {
+        return Err(error);
+    }
+    let list = unless_interrupted(context.client(READING).services(), MAY_GO_ON).await?;
+    let states = Vec::from_iter(list.services.into_iter().map(|one| (one.name, one.state)));
+    if !are_up(&needed, &states) {
+        return Err(error);
+    }
+    output::note(&clean(&format!("warning: {}", error.message)));
+    Ok(())
+}
+
+/// Whether there are such services, and each is ready or has completed.
+fn are_up(needed: &[Name], states: &[(Name, ServiceState)]) -> bool {
+    let is_up = |name: &Name| {
+        states.iter().any(|(own, state)| {
+            own == name && matches!(state, ServiceState::Running | ServiceState::Completed)
+        })
+    };
+    !needed.is_empty() && needed.iter().all(is_up)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_dependencies_must_be_up() {
+        let name = |text: &str| Name::new(text).expect("a name");
+        let states = [
+            (name("db"), ServiceState::Running),
+            (name("seed"), ServiceState::Completed),
+            (name("web"), ServiceState::Stopped),
+        ];
+        assert!(are_up(&[name("db"), name("seed")], &states));
+        assert!(!are_up(&[name("db"), name("web")], &states));
+        assert!(!are_up(&[name("removed")], &states));
+    }
 }
