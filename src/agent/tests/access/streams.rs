@@ -198,7 +198,7 @@ async fn a_token_does_not_enter_a_privileged_definition_that_runs_behind_a_job()
         world.cluster.try_up_as("shop", &file, |_| {}).await.unwrap();
     };
     deploy("privileged: true,").await;
-    let (node, job) = world.cluster.running("shop-job").await;
+    let (node, job) = world.cluster.running("job").await;
     node.engine.exit(job.service, 0);
     tokio::time::sleep(Duration::from_secs(30)).await;
     deploy("").await;
