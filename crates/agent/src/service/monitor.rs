@@ -219,10 +219,7 @@ pub fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command
         Command::Publish(condition) => {
             if condition.is_healthy() {
                 cx.events.resolve_failures(service.id);
-            }
-            // A member's check also fails when its peers do.
-            let is_member = service.options().ensemble().is_some();
-            if condition.is_healthy() || (is_member && condition.is_routable) {
+                // An open port is not enough: a server may listen while it converts its data.
                 trials::note(cx, service, |trial| trial.was_ready = true);
             }
             publish(cx, instance, condition);

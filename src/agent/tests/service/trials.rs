@@ -284,3 +284,22 @@ async fn a_member_that_has_changed_its_data_keeps_it_and_its_new_version() {
     assert!(updates::pending(&node.cx.map_view(), &service).is_some());
     assert_eq!(orders(&cluster), "half");
 }
+
+#[tokio::test]
+async fn a_member_that_listens_while_it_converts_its_data_has_not_been_ready() {
+    let layout = "volumes: ['data:/data'], x-flocker: {member-of: db}}";
+    let cluster = deployed(layout).await;
+    let (node, new) = update(&cluster, layout, NEVER_READY).await;
+    node.engine.set_unhealthy(new.service, true);
+    let is_routable = async || node.cx.services.readiness.has(new.service, new.epoch).then_some(());
+    eventually("its port is open", is_routable).await;
+    set_orders(&cluster, "half");
+
+    node.engine.exit(new.service, 1);
+    eventually("the update is paused", async || {
+        let view = node.cx.map_view();
+        updates::pending(&view, &node.service("app"))?.failure.map(str::to_owned)
+    })
+    .await;
+    assert_eq!(node.service("app").command, [NEVER_READY]);
+}
