@@ -171,7 +171,7 @@ impl File {
     }
 
     fn pick_with_volume(&self) -> Name {
-        *pick(self.services.iter().filter(|(_, own)| !own.volumes.is_empty())).0
+        pick(self.services.iter().filter(|(_, own)| !own.volumes.is_empty())).0
     }
 
     /// `code` is a number that no earlier release has used.
