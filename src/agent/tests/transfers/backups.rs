@@ -166,7 +166,10 @@ fn fixture() -> TempDir {
 
 #[tokio::test]
 async fn a_backup_of_format_1_is_restored_without_a_write_to_it_as_root() {
-    let (cluster, location) = (start(&["test"; 3]).await, fixture());
+    let mut cluster = start(&["test"; 3]).await;
+    // The file is deployed as it was before the backup.
+    cluster.monitor = None;
+    let location = fixture();
     let listing = || shell(location.path(), "find . -printf '%p %T@\\n' | sort");
     let (before, all) = (listing(), everything_from(location.path(), KEY));
     let plan = restore(&cluster, &Restore { is_plan: true, ..all.clone() }).await.unwrap();
