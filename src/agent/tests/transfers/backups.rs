@@ -119,7 +119,7 @@ async fn contents(cluster: &TestCluster, prefix: &str) -> [String; 3] {
 }
 
 #[tokio::test]
-async fn a_restore_waits_until_its_services_have_stayed_up() {
+async fn a_restore_waits_until_its_services_have_stayed_up_as_root() {
     const MONITOR: Duration = Duration::from_secs(3);
     let mut cluster = start(&["test"]).await;
     cluster.monitor = Some(MONITOR);
