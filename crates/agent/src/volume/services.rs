@@ -165,7 +165,7 @@ async fn start_as(
 ) -> Result<(), StepError> {
     let volume = spec.id;
     if Box::pin(trials::settle(cx, volume)).await? {
-        // The next step finds the directory anew.
+        // The next step looks up the directory again.
         return Ok(());
     }
     if !images::await_for(cx, spec, service, epoch).await.map_err(StepError::Image)? {

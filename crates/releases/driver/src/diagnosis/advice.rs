@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// What takes the place of a rollback that cannot be repeated.
 enum Instead {
     Run(String),
-    /// It has left nothing to mend.
+    /// It has left nothing to repair.
     Nothing,
 }
 

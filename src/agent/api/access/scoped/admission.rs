@@ -90,7 +90,9 @@ impl Scoped {
                 format!("'{:.200}' is not a route: {why}", route.escape_debug()),
             )
         })?;
-        let (view, visible, url) = (self.cx.map_view(), self.visible(), key.to_string());
+        let view = self.cx.map_view();
+        let visible = self.visible();
+        let url = key.to_string();
         let mut holders = view.routes().filter(|old| old.spec.key.to_string() == url).peekable();
         let exists = holders.peek().is_some();
         let is_own =
