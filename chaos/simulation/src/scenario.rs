@@ -8,6 +8,7 @@ use tokio::time::sleep;
 mod next_day;
 pub(crate) mod plan;
 mod schedule;
+mod way_back;
 
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{
@@ -185,6 +186,7 @@ async fn end(plan: &Plan, status: &Status) {
     match plan.ending {
         Ending::Shortage(fault) => machines::probe_shortage(fault, &settled::members(status)).await,
         Ending::Lasting(fault) => machines::probe_lasting(fault).await,
+        Ending::WayBack => Box::pin(way_back::run(status)).await,
         Ending::PowerLoss if plan.projects.contains(&SHOP) => {
             let stays_together =
                 plan.variant.is_together && together::can_fail_over_whole(status).await;

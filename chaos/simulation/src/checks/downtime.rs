@@ -18,7 +18,7 @@ use crate::history::{Action, History, Outcome, history};
 use crate::projects::Service;
 
 /// For how long after the last fault or command an operation may keep a service stopped.
-const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 const INTERVAL: Duration = Duration::from_millis(300);
 
 /// Runs for as long as the seed does.
@@ -39,10 +39,9 @@ pub(crate) async fn watch() {
             }
         }
         last_look = time;
-        let is_overdue = |_: &ServiceId, (service, since): &mut (Service, Duration)| {
-            time > *since + LIMIT && time > last_event(&history(), service.project) + LIMIT
-        };
-        let overdue = Vec::from_iter(last_seen.extract_if(.., is_overdue));
+        let overdue = Vec::from_iter(last_seen.extract_if(.., |_, (service, since)| {
+            is_overdue(&history(), service.project, *since, time)
+        }));
         for (id, (service, since)) in overdue {
             judge(id, service, since).await;
         }
@@ -54,12 +53,17 @@ fn on_return(service: Service, since: Duration) {
     let has_stopped_it = |action: &Action| {
         (action.effects.has(Effect::SetBack) || action.text.contains(" move "))
             && action.outcome != Outcome::Refused
-            && action.project == service.project
+            && action.concerns(service.project)
             && action.overlaps(since, now())
     };
     if history.actions.iter().any(has_stopped_it) {
         history.hold(Check::StopBounded);
     }
+}
+
+/// Whether a service of this project that last ran at `since` has had all its time to return.
+fn is_overdue(history: &History, project: &str, since: Duration, time: Duration) -> bool {
+    time > since + LIMIT && time > last_event(history, project) + LIMIT
 }
 
 /// When a fault last began or ended, or a command began that may stop services of this project.
@@ -106,4 +110,45 @@ fn holding_operation(status: &Status, id: ServiceId, service: Service) -> Option
         !operation.text.starts_with("deployment") && operation.text.split(' ').any(is_named)
     })?;
     Some(format!("'{}', at its step '{}',", operation.text, operation.step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effects::Effects;
+    use crate::projects::{SHOP, STORE};
+
+    #[test]
+    fn the_limit_counts_from_the_last_fault_or_command_that_may_stop_the_project() {
+        let at = Duration::from_secs;
+        let command = |project, line: &str, outcome| Action {
+            name: "command",
+            project,
+            text: format!("n1: flocker {line}"),
+            effects: Effects::of(line),
+            began: at(30),
+            ended: at(40),
+            outcome,
+        };
+        let fault = |ended| Action {
+            effects: Effects::on(0, &[Effect::Fault]),
+            ended,
+            ..command("", "fault", Outcome::Unknown)
+        };
+        for (action, deadline) in [
+            (command(SHOP, "rollback --all --data", Outcome::Unknown), 90),
+            (command(SHOP, "move db --to n2", Outcome::Done), 90),
+            (command(SHOP, "rollback --all --data", Outcome::Refused), 70),
+            (command(STORE, "rollback --all --data", Outcome::Done), 70),
+            (command(SHOP, "snapshot create data", Outcome::Done), 70),
+            (fault(at(40)), 100),
+            (fault(Duration::MAX), 90),
+        ] {
+            let text = action.text.clone();
+            let mut history = History::default();
+            history.actions.push(action);
+            assert!(!is_overdue(&history, SHOP, at(10), at(deadline)), "{text}");
+            assert!(is_overdue(&history, SHOP, at(10), at(deadline + 1)), "{text}");
+        }
+    }
 }

@@ -20,6 +20,7 @@ const FAILED_MIGRATION: &str = "failed migration";
 const CRASHING_RELEASE: &str = "crashing release";
 const SLOW_MIGRATION: &str = "slow migration";
 pub(crate) const FROM_REPLICA: &str = "replace from replica";
+pub(crate) const RETURN_TO_POINT: &str = "return to a point";
 const MAX_MACHINES: usize = 4;
 
 pub(crate) struct Operation {
@@ -79,7 +80,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("stopped restore", "-p backup restore --replace --no-start").promises(|it| Some(Promise::Stopped(it.service))),
     operation("project rollback", "-p rollback --all --yes").after(&["deploy"]),
     operation("project data rollback", "-p rollback --all --data --yes").after(&["deploy"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
-    operation("return to a point", "-p rollback --all --point POINT --data --yes").after(&["restore point"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
+    operation(RETURN_TO_POINT, "-p rollback --all --point POINT --data --yes").after(&["restore point"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
     operation(SLOW_MIGRATION, "deploy --wait"),
     operation(FAILED_MIGRATION, "deploy --wait"),
     operation(CRASHING_RELEASE, "deploy --wait"),

@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use crate::faults::{self, FULL_DISK, Fault, NO_INODES, lasting};
-use crate::operations::catalog::{self, DISRUPTIVE, EMERGENCY, FROM_REPLICA, Operation, QUIET};
+use crate::operations::catalog::{
+    self, DISRUPTIVE, EMERGENCY, FROM_REPLICA, Operation, QUIET, RETURN_TO_POINT,
+};
 use crate::projects::{PAIR, SHOP, STORE, Variant};
 use crate::random::{pick, seconds, within};
 
 /// One in so many seeds has a long outage.
 const OUTAGE_EVERY: u64 = 8;
+/// In one of so many seeds with the shop, a last power loss meets a way back.
+const WAY_BACK_EVERY: u64 = 5;
 
 pub(super) struct Plan {
     pub(super) nodes: usize,
@@ -31,6 +35,8 @@ pub(super) struct Plan {
 #[derive(Clone, Copy)]
 pub(super) enum Ending {
     PowerLoss,
+    /// A power loss in the middle of a rollback, a restore or a move.
+    WayBack,
     Shortage(Fault),
     Lasting(Fault),
 }
@@ -74,6 +80,7 @@ impl Plan {
             enabled.partition(|operation| operation.is_for_emergency());
         let faults: Vec<_> =
             faults::ALL.into_iter().filter(|fault| names.contains(&fault.name)).collect();
+        let asks_for_way_back = only.iter().any(|name| name == RETURN_TO_POINT);
         let mut plan = Self {
             nodes: if names.contains(&"drain for removal") {
                 pick([3, 4, 4])
@@ -83,6 +90,7 @@ impl Plan {
             projects: match within(0..10) {
                 _ if names.contains(&FROM_REPLICA) => &[PAIR],
                 _ if names.contains(&"grow") => &[STORE],
+                _ if asks_for_way_back => &[SHOP],
                 0 => &[SHOP, STORE],
                 1..5 => &[SHOP],
                 5..7 => &[PAIR],
@@ -109,6 +117,11 @@ impl Plan {
             emergency,
             faults,
         };
+        let may_go_back = asks_for_way_back || (only.is_empty() && seed % WAY_BACK_EVERY == 1);
+        if may_go_back && plan.projects.contains(&SHOP) && matches!(plan.ending, Ending::PowerLoss)
+        {
+            plan.ending = Ending::WayBack;
+        }
         // Few seeds have a split log, so half of those lose it.
         let has_log = plan.variant.has_log && plan.projects.contains(&SHOP);
         if has_log && only.is_empty() && seed.is_multiple_of(2) {
