@@ -46,7 +46,7 @@ use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::quarantine::QuarantineConfig;
 use flocker_moves::migration::{self, evacuate};
 use flocker_protocol::config::{ApiListener, UpOptions};
-pub use flocker_proxy::{Destination, RouteLookup};
+pub use flocker_proxy::{Admission, Destination, RouteLookup};
 use flocker_replicate::btrfs::Pool;
 pub use flocker_restic::{BackupCall, BackupStore};
 use flocker_tasks::supervisor::{BackOff, Supervisor};
@@ -274,6 +274,9 @@ impl Agent {
         }
         if let Some(lookup) = &platform.route_lookup {
             lookup.get_or_init(|| cx.proxy.route_lookup());
+        }
+        if let Some(admission) = &platform.admission {
+            admission.get_or_init(|| flocker_agent::context::trials::admission(&cx));
         }
         rpc_server.ready(Arc::clone(&cx));
         let Storage { shown, pool, site, missing, .. } = storage;

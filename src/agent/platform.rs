@@ -9,7 +9,7 @@ use flocker_base::{Clock, SystemClock};
 use flocker_floating::interfaces::Interfaces;
 use flocker_gossip::map::free_space::Disk;
 use flocker_gossip::membership::View;
-use flocker_proxy::RouteLookup;
+use flocker_proxy::{Admission, RouteLookup};
 use flocker_replicate::Backend;
 use flocker_restic::BackupStore;
 use tokio::sync::watch;
@@ -34,6 +34,8 @@ pub struct Platform {
     pub interfaces: Option<Arc<dyn Interfaces>>,
     /// Gets a view of the proxy's routes, for a simulation that has no TCP.
     pub route_lookup: Option<Arc<OnceLock<RouteLookup>>>,
+    /// Gets what the proxy asks before it connects a client, for the same purpose.
+    pub admission: Option<Arc<OnceLock<Arc<dyn Admission>>>>,
     /// The directory in which the agent looks for services' host paths.
     pub(crate) host_root: PathBuf,
     /// Stops the agent as SIGTERM does.
@@ -65,6 +67,7 @@ impl Default for Platform {
             programs: None,
             interfaces: None,
             route_lookup: None,
+            admission: None,
             host_root: "/".into(),
             shutdown: CancellationToken::new(),
             #[cfg(test)]

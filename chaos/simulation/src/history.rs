@@ -83,6 +83,8 @@ pub(crate) struct Write {
     pub(crate) is_on_exit: bool,
     /// Whether its container had been ready for so long that its update cannot fail any more.
     pub(crate) is_proven: bool,
+    /// Whether a client had reached its container.
+    pub(crate) has_client: bool,
 }
 
 /// A container has found something else in its file than its service's last write.

@@ -198,7 +198,10 @@ impl Machine {
         let mut platform = Platform::default();
         platform.clock = Arc::new(self.containers().clock);
         platform.backend = Some(Arc::new(DualBackend::new(pool, plain).expect("it opens")));
-        platform.engine = Some(Box::new(move |gate| engine::open(self, gate)));
+        let admission = Arc::new(OnceLock::new());
+        platform.admission = Some(Arc::clone(&admission));
+        platform.engine =
+            Some(Box::new(move |gate| engine::open(self, gate, Arc::clone(&admission))));
         platform.state_disk = Some(Arc::new(StateDisk(self.index)));
         platform.backup_store = Some(Arc::new(restic::Restic));
         platform.programs = Some(Arc::new(crate::programs::Programs(self.index)));

@@ -37,7 +37,7 @@ enum Explanation {
     Earlier(usize),
     /// A failed update has gone back with its data, before it could have had clients.
     FailedUpdate,
-    /// The same after it had been ready for a while, during which a fault kept it from passing.
+    /// The same after it had been ready for a while, during which a fault kept it from passing, or after a failover.
     LateFailedUpdate,
     /// The two sides of a partition have each created the volume.
     RivalVolume,
@@ -207,7 +207,7 @@ fn explain(history: &History, loss: Loss) -> Result<Explanation, String> {
 
 /// Explains a container that finds exactly the data from before an update to other code than its own.
 ///
-/// Simulated clients open no connection, so the agents never see one. A member's data never goes back by itself.
+/// Neither a member's data nor a client's writes ever go back by themselves.
 fn failed_update(history: &History, loss: Loss) -> Option<Explanation> {
     let next = &history.writes[loss.next];
     let found = next.previous?;
@@ -219,6 +219,15 @@ fn failed_update(history: &History, loss: Loss) -> Option<Explanation> {
         && lost.iter().all(|write| write.release != next.release);
     if !is_whole_update || next.service.is_member() {
         return None;
+    }
+    if let Some(served) = lost.iter().rfind(|write| write.has_client) {
+        // A failover may have lost those first, and the new master has then set back the rest.
+        let has_failed_over = served.epoch != next.epoch
+            && history
+                .causes(Effect::Outage, "", served.at.saturating_sub(LEASE), next.at)
+                .next()
+                .is_some();
+        return has_failed_over.then_some(Explanation::LateFailedUpdate);
     }
     let has_fault = |write: &&Write| {
         history.causes(Effect::Fault, "", write.started, write.at).next().is_some()

@@ -42,6 +42,8 @@ pub(crate) struct Container {
     pub(super) progress: Option<Progress>,
     pub(super) activity: Activity,
     pub(super) has_been_ready: bool,
+    /// Whether its agent has let a client reach it.
+    pub(super) has_client: bool,
     /// When and how it will exit.
     pub(crate) exit: Option<(Duration, Ended)>,
     pub(crate) is_stopping: bool,
@@ -149,6 +151,7 @@ impl Container {
             at: now(),
             is_on_exit: self.is_stopping,
             is_proven: self.is_ready && now() >= self.ready_at + PROOF,
+            has_client: self.has_client,
         };
         let number = checks::data::record(write, self.last_write);
         if self.last_write.replace(number).is_none() {
@@ -206,6 +209,7 @@ impl Containers {
             progress: None,
             activity: Activity::default(),
             has_been_ready: false,
+            has_client: false,
             exit: None,
             is_stopping: false,
             is_docker_stopped: false,

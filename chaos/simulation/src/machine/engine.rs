@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flocker::agent::Admission;
 use flocker::engine::exec::Output;
 use flocker::engine::layer::Layers;
 use flocker::engine::server::Server;
@@ -23,8 +24,9 @@ use tokio::time::{sleep, timeout};
 
 use super::Machine;
 use super::containers::{Container, KILLED};
+use super::startup::Bug;
 use crate::checks;
-use crate::random::{millis, seconds, within};
+use crate::random::{chance, millis, seconds, within};
 
 /// Above every pid that Linux gives out.
 const FIRST_PID: u32 = 1 << 23;
@@ -33,10 +35,15 @@ const FIRST_PID: u32 = 1 << 23;
 struct SimulatedEngine {
     machine: &'static Machine,
     gate: Arc<dyn LaunchGate>,
+    admission: Arc<OnceLock<Arc<dyn Admission>>>,
 }
 
 /// Adopts what an earlier agent has started.
-pub(super) fn open(machine: &'static Machine, gate: Arc<dyn LaunchGate>) -> Arc<dyn Engine> {
+pub(super) fn open(
+    machine: &'static Machine,
+    gate: Arc<dyn LaunchGate>,
+    admission: Arc<OnceLock<Arc<dyn Admission>>>,
+) -> Arc<dyn Engine> {
     let mut containers = machine.containers();
     for group in std::mem::take(&mut containers.starting).into_values() {
         containers.step_guard(Event::Gone(group));
@@ -45,7 +52,7 @@ pub(super) fn open(machine: &'static Machine, gate: Arc<dyn LaunchGate>) -> Arc<
         container.is_held_for_lease = container.is_frozen;
         container.to_resume = Some(Stop(0));
     }
-    Arc::new(SimulatedEngine { machine, gate })
+    Arc::new(SimulatedEngine { machine, gate, admission })
 }
 
 fn hold_for_lease(container: &mut Container) {
@@ -108,6 +115,20 @@ impl SimulatedEngine {
         let container = containers.start(launch, group);
         container.client = client;
         Ok(container.instance())
+    }
+
+    /// A client connects to a server that has become ready, and waits for admission as in the proxy.
+    async fn connect(self, instance: Instance) {
+        sleep(millis(10..150)).await;
+        let Some(admission) = self.admission.get() else { return };
+        admission.admit(instance.address).await;
+        let serve = |container: &mut Container| {
+            if container.group.leader == instance.pid && container.serves() {
+                container.note("serves a client");
+                container.has_client = true;
+            }
+        };
+        self.with(instance.service, serve).ok();
     }
 
     async fn end(&self, service: ServiceId, grace: Duration) -> Result<Exit, EngineError> {
@@ -235,6 +256,12 @@ impl Engine for SimulatedEngine {
         let how = exit.map_or(KILLED, |(_, how)| how);
         let probe = |container: &mut Container| {
             let answers = container.is_ready && !container.is_fenced && !container.is_frozen;
+            // Only the fate of a version that fails depends on its clients.
+            let may_get_client =
+                container.bug() == Some(Bug::Crashes) && container.service.volume().is_some();
+            if answers && !container.has_been_ready && may_get_client && chance(0.6) {
+                tokio::spawn(self.clone().connect(container.instance()));
+            }
             container.has_been_ready |= answers;
             answers
         };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -120,8 +120,12 @@ pub async fn admit(cx: &Context, to: SocketAddr) {
     }
 }
 
-/// [`admit`] for the proxy, which the context owns.
-pub(crate) struct FirstClients(pub(crate) Weak<Context>);
+/// [`admit`] for the proxy. The context owns that, so this does not keep it alive.
+pub fn admission(cx: &Arc<Context>) -> Arc<dyn Admission> {
+    Arc::new(FirstClients(Arc::downgrade(cx)))
+}
+
+struct FirstClients(Weak<Context>);
 
 #[async_trait]
 impl Admission for FirstClients {

@@ -26,7 +26,7 @@ mod data;
 use super::services;
 use crate::context::Context;
 use crate::context::error::StepError;
-use crate::context::trials::{FirstClients, amend, store, synchronise};
+use crate::context::trials::{admission, amend, store, synchronise};
 use crate::service::updates;
 use crate::state::gate::{Permit, Unconditional};
 use crate::state::runs::one_off::belongs_to;
@@ -36,7 +36,7 @@ use crate::state::trials::Request;
 const RETRY: Duration = Duration::from_millis(200);
 
 pub fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    cx.proxy.set_admission(Arc::new(FirstClients(Arc::downgrade(cx))));
+    cx.proxy.set_admission(admission(cx));
     let cx = Arc::clone(cx);
     supervisor.spawn("trials", move |stop| run(Arc::clone(&cx), stop));
 }

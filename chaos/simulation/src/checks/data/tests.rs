@@ -26,6 +26,7 @@ fn history_with(project: &'static str, line: &str, outcome: Outcome, found: usiz
         at: Duration::from_secs(second as u64),
         is_on_exit: false,
         is_proven: true,
+        has_client: false,
     }));
     history.actions.push(Action {
         name: "command",
@@ -113,6 +114,9 @@ fn a_failed_update_explains_only_all_of_its_own_writes_before_it_has_passed() {
     assert_eq!(verdict(&history), None, "it has passed");
     history.writes[11..20].iter_mut().for_each(|write| write.is_proven = false);
     assert_eq!(verdict(&history), Some(Explanation::FailedUpdate));
+    history.writes[19].has_client = true;
+    assert_eq!(verdict(&history), None, "it has served a client");
+    history.writes[19].has_client = false;
     for found in [9, 11] {
         history.writes[20].previous = Some(found);
         assert_eq!(verdict(&history), None, "{found}");
