@@ -110,14 +110,16 @@ pub(crate) fn on_start(container: &Container) {
         let outcome =
             is_first.then_some(()).ok_or(format!("{} ran twice for {time}", container.service));
         history.judge(Check::ScheduledRunOnce, container.service.project, outcome);
-        if container.bug() == Some(Bug::Exits) {
-            verify_run_behind_failed_job(&mut history, container);
-        }
+    }
+    let awaits_job =
+        container.service.name == "app" || launch.environment.contains_key("FLOCKER_SCHEDULED_AT");
+    if awaits_job && matches!(container.bug_of_release(), Some(Bug::Exits | Bug::JobFails)) {
+        verify_start_behind_failed_job(&mut history, container);
     }
 }
 
-/// A scheduled job of a release whose migration fails has started. Only a later change of the job can have let it.
-fn verify_run_behind_failed_job(history: &mut History, container: &Container) {
+/// What waits for a migration that fails has started. Only a later change of the job can have let it.
+fn verify_start_behind_failed_job(history: &mut History, container: &Container) {
     let (service, release) = (container.service, container.release);
     let deployed = history.deployments.get(&release).copied().unwrap_or_default();
     if history.causes(Effect::Redefine, service.project, deployed, now()).count() > 1 {

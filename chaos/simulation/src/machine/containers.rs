@@ -233,7 +233,7 @@ impl Containers {
         checks::on_start(&container);
         checks::layers::on_start(&container);
         if container.is_job() {
-            let fails = container.bug() == Some(Bug::Exits);
+            let fails = matches!(container.bug(), Some(Bug::Exits | Bug::JobFails));
             container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(fails.into())));
         } else {
             container.begin_startup();

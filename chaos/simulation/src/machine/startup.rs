@@ -31,6 +31,8 @@ pub(crate) enum Bug {
     FailsHalfWay,
     /// A server becomes ready, and exits before its `monitor` has passed.
     Crashes,
+    /// A job fails, and the servers are sound.
+    JobFails,
 }
 
 impl Bug {
@@ -41,6 +43,7 @@ impl Bug {
             Some(Self::Unhealthy) => "unhealthy",
             Some(Self::FailsHalfWay) => "half-way",
             Some(Self::Crashes) => "crashes",
+            Some(Self::JobFails) => "job",
         }
     }
 }
@@ -83,8 +86,13 @@ pub(super) struct Progress {
 }
 
 impl Container {
+    /// What is wrong with the container itself.
     pub(crate) fn bug(&self) -> Option<Bug> {
-        let all = [Bug::Exits, Bug::Unhealthy, Bug::FailsHalfWay, Bug::Crashes];
+        self.bug_of_release().filter(|bug| *bug != Bug::JobFails || self.is_job())
+    }
+
+    pub(crate) fn bug_of_release(&self) -> Option<Bug> {
+        let all = [Bug::Exits, Bug::Unhealthy, Bug::FailsHalfWay, Bug::Crashes, Bug::JobFails];
         all.into_iter().find(|bug| self.launch.environment["BROKEN"] == Bug::variable(Some(*bug)))
     }
 

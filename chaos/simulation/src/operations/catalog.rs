@@ -17,6 +17,7 @@ use crate::random::{chance, pick, try_pick, within};
 pub(crate) const ADD_NODE: &str = "add node";
 const BROKEN_RELEASE: &str = "broken release";
 const FAILED_MIGRATION: &str = "failed migration";
+const FAILED_JOB: &str = "failed job";
 const CRASHING_RELEASE: &str = "crashing release";
 const SLOW_MIGRATION: &str = "slow migration";
 pub(crate) const FROM_REPLICA: &str = "replace from replica";
@@ -84,6 +85,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation(SLOW_MIGRATION, "deploy --wait"),
     operation(FAILED_MIGRATION, "deploy --wait"),
     operation(CRASHING_RELEASE, "deploy --wait"),
+    operation(FAILED_JOB, "deploy --wait"),
 ];
 
 /// These are for nodes that are down.
@@ -159,6 +161,7 @@ pub(crate) fn bug_of(name: &str) -> Option<Bug> {
         BROKEN_RELEASE => Some(Bug::Exits),
         FAILED_MIGRATION => Some(Bug::FailsHalfWay),
         CRASHING_RELEASE => Some(Bug::Crashes),
+        FAILED_JOB => Some(Bug::JobFails),
         _ => None,
     }
 }
@@ -264,6 +267,9 @@ impl Operation {
     }
 
     pub(crate) async fn command(&self, target: &Target) -> Option<Command> {
+        if self.name == FAILED_JOB && target.service.project != SHOP {
+            return None;
+        }
         if let Some(options) = self.template.strip_prefix("deploy") {
             return Some(Command {
                 name: self.name,
