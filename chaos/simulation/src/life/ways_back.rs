@@ -1,8 +1,9 @@
 //! The steps that return to an earlier state: rollbacks, restores, their undo, clones and drills.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flocker_base::VolumeId;
 use flocker_simulator::now;
 
 use super::changes::check_out;
@@ -36,6 +37,12 @@ pub(super) fn is_only_backup() -> bool {
 fn lacks_volume(target: &Moment, report: &Report) -> bool {
     let names_volume = report.stderr.contains("volume");
     report.outcome == Outcome::Refused && names_volume && target.missing_volume().is_some()
+}
+
+/// The setting of volumes that releases change, in milliseconds.
+async fn snapshot_intervals() -> BTreeMap<VolumeId, u64> {
+    let volumes = settled::status(cluster::first()).await.map(|status| status.volumes);
+    volumes.iter().flatten().map(|volume| (volume.id, volume.snapshot_every_ms)).collect()
 }
 
 /// A command that returns the whole project to a moment.
@@ -147,6 +154,7 @@ impl Life {
         let project = if line.contains("-p ") { "" } else { WIKI };
         let yes = if line.starts_with("rollback") { " --yes" } else { "" };
         let command = self.command(project, &format!("{line}{yes}"));
+        let intervals = snapshot_intervals().await;
         let ending = interruption::run(&command, self.is_struck(), &context).await?;
         let context = context + &ending.context();
         if has_data && line.starts_with("rollback") && ending.report.outcome == Outcome::Done {
@@ -169,6 +177,9 @@ impl Life {
             self.verify_replicated(&ending, &volumes_of(&target.services), &context);
         }
         self.expect(Check::WayBackAsModelled, &options, &context).await?;
+        if line.starts_with("rollback") {
+            self.verify_settings_kept(&intervals, &context).await;
+        }
         if has_data && ending.fault.is_none() {
             Self::keep_saved_rows(&mut before);
         }
@@ -263,6 +274,18 @@ impl Life {
             self.violate(Check::WayBackAsModelled, &format!("it fails with {error}{context}"));
         }
         if is_refused { self.expect_no_change(context).await } else { Err(Derailed) }
+    }
+
+    /// A rollback leaves the settings of volumes alone.
+    async fn verify_settings_kept(&self, before: &BTreeMap<VolumeId, u64>, context: &str) {
+        for (volume, interval) in snapshot_intervals().await {
+            if let Some(earlier) = before.get(&volume).filter(|earlier| **earlier != interval) {
+                let text = format!(
+                    "it changes a volume's snapshot-every from {earlier} ms to {interval} ms{context}"
+                );
+                self.violate(Check::WayBackAsModelled, &text);
+            }
+        }
     }
 
     fn verify_replicated(&self, ending: &Ending, volumes: &BTreeSet<&str>, context: &str) {
