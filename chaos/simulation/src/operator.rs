@@ -214,8 +214,12 @@ impl Operator {
     }
 }
 
-/// The command that status gives for a problem, or the unfinished one that it says to repeat.
+/// The command that status gives for a problem, or the unfinished one that it says to repeat. Of the two ways out of
+/// a paused update, it is the one that leaves no data half converted.
 fn advice_for(problem: &Problem) -> Option<String> {
+    if let Some(line) = command_after(&problem.entry.text, "on the earlier data:") {
+        return Some(line.to_owned());
+    }
     if let Some(line) = problem.entry.command.as_deref() {
         return line.strip_prefix("flocker ").map(str::to_owned);
     }
