@@ -105,8 +105,11 @@ async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
             lifecycle::listens(&view, spec) != Some(true) && lifecycle::may_be_worker(spec);
         // A restore point tells which services have never been ready.
         let is_new = view.progress(&id).is_none_or(|known| known.spec.healthy.is_none());
+        // It also tells which stateless updates have served.
+        let is_updating = instance.one_of.is_some() && updates::pending(&view, spec).is_some();
         let is_tracked = is_related
             || is_new
+            || is_updating
             || !instance.may_take.is_zero()
             || spec.options().ensemble().is_some();
         if !(is_tracked || is_unknown) || !monitor::is_current(cx, spec, &instance) {

@@ -215,7 +215,8 @@ pub fn definition(view: &MapView, project: &Name, service: &ServiceSpec) -> Opti
     if let Some(previous) = lifecycle::fallback(view, service) {
         return Some(previous);
     }
-    let before = if has_taken_effect(view, service) { None } else { before(view, project) };
+    let is_behind = !has_taken_effect(view, service) || is_unproven_in_mix(view, project, service);
+    let before = if is_behind { before(view, project) } else { None };
     let Some(mut before) = before else { return Some(service.clone()) };
     before.change_ids(|spec| view.service_named(&spec.name).map_or(spec.id, |own| own.id));
     if has_let_update_pass(view, &before, service) {
@@ -243,14 +244,37 @@ fn awaits_only_start(view: &MapView, project: &Name) -> bool {
     view.memoized(AwaitsOnlyStart(project.clone()), || {
         let Some(record) = view.project(project) else { return false };
         let mut behind = Vec::from_iter(view.services().map(|listed| &listed.spec));
-        behind.retain(|service| {
-            owns(&record.spec, service)
-                && (lifecycle::fallback(view, service).is_some()
-                    || !has_taken_effect(view, service))
-        });
+        behind.retain(|service| owns(&record.spec, service) && is_held_back(view, service));
         behind.iter().any(|service| service.stopped)
             && behind.iter().all(|service| is_untried(view, service))
     })
+}
+
+fn is_held_back(view: &MapView, service: &ServiceSpec) -> bool {
+    lifecycle::fallback(view, service).is_some() || !has_taken_effect(view, service)
+}
+
+/// Whether the release's update of a stateless service has not been ready yet, while another service lacks that
+/// release. A whole release needs no proof, but in a mix only the previous instances have served with the others.
+fn is_unproven_in_mix(view: &MapView, project: &Name, service: &ServiceSpec) -> bool {
+    let previous = updates::history(view, service.id).last();
+    let healthy = lifecycle::progress(view, service.id).healthy;
+    let is_unproven = service.volume.is_none()
+        && updates::pending(view, service).is_some_and(|pending| pending.update.reversible)
+        && previous.is_some_and(|previous| !is_same(view, &previous.spec, service))
+        && healthy.is_none_or(|revision| !is_run_of(service, revision));
+    if !is_unproven {
+        return false;
+    }
+    let released = current(view, project).and_then(|release| body(view, project, release.id));
+    let Some(released) = released else { return false };
+    let is_followed = |wanted: &ServiceSpec| {
+        let listed = view.service_named(&wanted.name);
+        listed.is_some_and(|own| is_same(view, wanted, &own.spec) && !is_held_back(view, &own.spec))
+    };
+    let definitions = &released.definitions;
+    definitions.services.get(&service.name).is_some_and(|own| is_followed(&own.spec))
+        && !definitions.regular_specs().all(is_followed)
 }
 
 /// Whether nothing of a service runs, and its new definition has neither started nor failed.

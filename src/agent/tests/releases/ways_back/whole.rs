@@ -1,14 +1,17 @@
 //! A project's rollback gives one release or code that ran together, and leaves the volumes' settings alone.
 
+use std::time::Duration;
+
 use flocker_plan::model::Decode as _;
 use flocker_protocol::releases::Rollback;
 use flocker_releases::services::mark_stopped;
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::{deploy, file, release, roll_back, start, to, version};
 use crate::agent::wiring::testing::{DUAL_STORAGE, TestCluster, eventually, name};
 use crate::api::{DownRequest, Operations as _};
-use crate::engine::fake::NO_SUCH_PROGRAM;
+use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 
 const ALL: [&str; 2] = ["db:data", "web:"];
 
@@ -34,6 +37,24 @@ async fn after_deployments_to_stopped_services_a_rollback_gives_one_release() {
         let done = roll_back(&cluster.nodes[0], Rollback { data, ..to(None) }).await.unwrap();
         assert_eq!([version(&cluster, "db"), version(&cluster, "web")], ["2", "2"]);
         assert!(done.release == 2 && !done.text().contains("parts"), "{done:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_mix_has_a_stateless_update_only_if_that_has_been_ready() {
+    for (command, expected) in [(NEVER_READY, ["1", "1"]), ("serve", ["1", "2"])] {
+        let cluster = start(1, &ALL).await;
+        let mut starting = file("2", &ALL);
+        starting["services"]["job"] = json!({"image": "job"});
+        starting["services"]["db"]["depends_on"] =
+            json!({"job": {"condition": "service_completed_successfully"}});
+        starting["services"]["web"]["command"] = json!([command]);
+        starting["services"]["web"]["deploy"] = json!({"update_config": {"monitor": "60s"}});
+        release(&cluster, &starting).await;
+        sleep(Duration::from_secs(5)).await;
+        deploy(&cluster, "3", &ALL).await;
+        roll_back(&cluster.nodes[0], Rollback { data: false, ..to(None) }).await.unwrap();
+        assert_eq!([version(&cluster, "db"), version(&cluster, "web")], expected, "{command}");
     }
 }
 
