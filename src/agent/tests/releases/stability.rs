@@ -111,6 +111,14 @@ async fn a_service_may_crash_until_its_database_is_up() {
 }
 
 #[tokio::test]
+async fn a_service_may_crash_while_a_database_starts_that_is_not_awaited() {
+    let cluster = TestCluster::with_containers(2).await;
+    cluster.up(&file(STATEFUL, &format!("{STATELESS}, command: [never-ready]"))).await;
+    let (outcome, ()) = tokio::join!(wait(&cluster, &["app"]), crash(&cluster, 15));
+    outcome.expect("it stays up in the end");
+}
+
+#[tokio::test]
 async fn a_service_that_exits_before_it_is_ready_fails_the_wait_and_is_restarting() {
     let cluster = TestCluster::with_containers(2).await;
     cluster.up(&file(&format!("{STATELESS}, command: [never-ready]"), STATELESS)).await;

@@ -121,9 +121,9 @@ impl Watch {
             cx.is_active(found.spec) && (is_reported || is_unready(&found.spec.id))
         });
 
-        let is_starting = awaited.iter().any(|spec| {
-            is_unready(&spec.id)
-                && !matches!(cx.phase(spec), Phase::Waiting(_))
+        let unready = awaited.iter().copied().filter(|spec| is_unready(&spec.id));
+        let is_starting = unready.chain(with_unready_instance(&view, survey)).any(|spec| {
+            !matches!(cx.phase(spec), Phase::Waiting(_))
                 && !loops.iter().any(|found| found.holds_up(spec))
         });
         self.patience.observe(now, is_starting);
@@ -205,6 +205,14 @@ impl Found<'_> {
         service.id == self.spec.id
             || service.options().depends_on.iter().any(|own| own.service == *unit(self.spec))
     }
+}
+
+/// The services of the projects, awaited or not, that have an instance which is not ready and does not crash.
+fn with_unready_instance<'a>(view: &'a MapView, survey: &Survey) -> Vec<&'a ServiceSpec> {
+    let unready = survey.values().flatten().filter(|report| {
+        report.crash_loop.is_none() && report.runs.is_some_and(|runs| !runs.ready)
+    });
+    unready.filter_map(|report| view.service(&report.service)).map(|listed| &listed.spec).collect()
 }
 
 fn crash_loops<'a>(view: &'a MapView, survey: &'a Survey) -> Vec<Found<'a>> {
