@@ -9,21 +9,16 @@ const FILL: &str = "mkdir in; cd in; echo old >note; touch -d 2020-01-01 note; l
 const CHANGE: &str = "echo new >note; touch -d 2020-01-01 note";
 const DESCRIBE: &str = "stat -c '%u:%g %a' .; stat -c '%n %F %u:%g %a %h %s' *; cat note";
 
+/// Runs a script in the service's volume.
+async fn in_volume(node: &Node, script: &str) -> Result<String> {
+    let script = format!("cd $FLOCKER_VOLUME; {script}");
+    node.run(&["service", "exec", "tally", "--", "sh", "-ec", &script]).await
+}
+
 async fn round_trip(mut mesh: Mesh) -> Result<()> {
     let (node, work) = (&mesh.nodes()[0], tempfile::tempdir()?);
     let path = |name| work.path().join(name).display().to_string();
-    let inside = async |script: &str| {
-        node.run(&[
-            "service",
-            "exec",
-            "tally",
-            "--",
-            "sh",
-            "-ec",
-            &format!("cd $FLOCKER_VOLUME; {script}"),
-        ])
-        .await
-    };
+    let inside = async |script: &str| in_volume(node, script).await;
     mesh.deploy(SNAPSHOT_EVERY).await?;
     mesh.until(0, PATIENCE, "the service runs", |status| running_on(status).is_some()).await?;
     inside(FILL).await?;
@@ -74,4 +69,44 @@ async fn on_zfs_fuse() -> Result<()> {
     let network = Network::claim(1)?;
     let (mesh, _zfs) = on_zfs(&network, 1).await?;
     round_trip(mesh).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_loses_its_master_names_a_command_that_works_as_root() -> Result<()> {
+    let mut mesh = Mesh::start_with(&NODES, &["--storage", "dir"]).await?;
+    let work = tempfile::tempdir()?;
+    let location = work.path().join("backups").display().to_string();
+    mesh.deploy(SNAPSHOT_EVERY).await?;
+    let master = mesh.master(0).await?;
+    let asker = usize::from(master == 0);
+    let node = &mesh.nodes()[asker];
+    in_volume(node, "echo saved >note").await?;
+    node.run(&["backup", "enable", &location]).await?;
+    node.run(&["backup", "disable"]).await?;
+    node.run(&["backup", "create", VOLUME]).await?;
+    in_volume(node, "echo damaged >note").await?;
+
+    let restoring = tokio::process::Command::new(mesh.binary())
+        .args(["backup", "restore", VOLUME, "--replace"])
+        .env("FLOCKER_SOCKET", node.client().socket())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let is_importing =
+        |status: &Status| status.operations.iter().any(|own| own.text.starts_with("import into"));
+    mesh.until(master, PATIENCE, "the master receives the files", is_importing).await?;
+    mesh.node_mut(master)?.kill().await?;
+    let ended = tokio::time::timeout(PATIENCE, restoring.wait_with_output()).await??;
+    let said = String::from_utf8_lossy(&ended.stderr);
+    let advice = said.split_once("run: flocker ").and_then(|(_, rest)| rest.split_once(';'));
+    let (command, _) = advice.with_context(|| format!("it names no command: {said}"))?;
+
+    let node = &mesh.nodes()[asker];
+    node.run(&Vec::from_iter(command.split_whitespace())).await?;
+    ensure!(in_volume(node, "cat note").await?.trim() == "saved");
+    mesh.node_mut(master)?.revive().await?;
+    mesh.judge_logs()?;
+    mesh.stop().await
 }

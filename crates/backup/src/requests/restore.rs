@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::state::events::About;
 use flocker_agent::state::operation_records::{Kind, Subject};
@@ -156,6 +157,13 @@ pub async fn resume(cx: &Arc<BackupContext>, op: &Operation) -> Result<(), ApiEr
     Box::pin(Coordinator::new(Arc::clone(cx), &mut transfer).carry_out(op, &task, &mut plan)).await
 }
 
+/// Watches the plan's volumes that exist already.
+fn watch_masters(cx: &Context, plan: &Plan) -> MasterWatch {
+    let view = cx.map_view();
+    let volumes = plan.volumes.iter().map(|volume| volume.id);
+    MasterWatch::new(cx, volumes.filter(|id| view.volume(id).is_some()).collect())
+}
+
 async fn unless_stalled(report: impl Future<Output = ()>) {
     drop(tokio::time::timeout(REPORT_TIMEOUT, report).await);
 }
@@ -182,11 +190,12 @@ impl Coordinator<'_> {
         let mut plan = checks::make_plan(&cx, &task)?;
         if request.path.is_some() {
             operation::admit(&cx, &task.subject(&cx)).await?;
-            return unless(
-                self.transfer.interrupted.clone(),
-                self.restore_path(&task.archive, request, plan),
-            )
-            .await;
+            let masters = watch_masters(&cx, &plan);
+            let restoring = Box::pin(self.restore_path(&task.archive, request, plan));
+            return match unless(self.transfer.interrupted.clone(), restoring).await {
+                Err(error) => Err(masters.advise(&cx, error, "repeat the command").await),
+                done => done,
+            };
         }
         checks::require_feasible(&cx, &task, &plan)?;
         self.user.warn(std::mem::take(&mut plan.warnings)).await;
@@ -205,7 +214,12 @@ impl Coordinator<'_> {
         })?;
         data::forget_earlier_progress(&cx, &plan).await?;
         op.step(DOWNLOAD).await?;
-        let done = Box::pin(self.carry_out(&op, &task, &mut plan)).await;
+        let masters = watch_masters(&cx, &plan);
+        let advice = format!("run: {}", task.command());
+        let done = match Box::pin(self.carry_out(&op, &task, &mut plan)).await {
+            Err(error) => Err(masters.advise(&cx, error, &advice).await),
+            done => done,
+        };
         if op.current_step() == DOWNLOAD {
             let hint = "no data was replaced, and the same command continues the restore";
             op.end(done).await.map_err(|error| with_hint(error, hint))?;

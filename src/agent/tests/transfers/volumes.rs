@@ -4,9 +4,10 @@ use std::io::{Read as _, Seek as _, Write as _};
 
 use flocker_protocol::messages::{Location, Transferred};
 use flocker_releases::rollout;
+use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::api::VolumeRequest;
+use crate::api::{Destination, MoveRequest, VolumeRequest};
 
 /// Two nodes. The second is the master of the volume `data`, which has the file `old` and no service.
 async fn cluster(policy: &str) -> (TestCluster, VolumeId) {
@@ -94,6 +95,40 @@ async fn an_import_replaces_the_files_and_keeps_the_previous_ones_as_a_branch() 
     let previous = export(&cluster, "data", None, Some(done.kept.expect("a branch"))).await;
     import(&cluster, archive(&previous), None, true).await.outcome.unwrap();
     assert_eq!(read(&cluster, "data", "old").await.as_deref(), Some("previous"));
+}
+
+#[tokio::test]
+async fn an_import_whose_master_is_lost_can_be_repeated_when_it_ends() {
+    let cluster = TestCluster::with_containers(3).await;
+    let service = "db: {image: db, volumes: ['data:/data']}";
+    let volume = "data: {x-flocker: {replicas: 2}}";
+    cluster.up(&format!("services: {{{service}}}\nvolumes: {{{volume}}}")).await;
+    cluster.settle().await;
+    let master = &cluster.nodes[2];
+    if cluster.running("db").await.0.cx.me != master.cx.me {
+        let to = Destination::Node(master.cx.name.clone());
+        let request = MoveRequest { service: name("db"), to };
+        master.api.move_service(request, mpsc::channel(64).0).await.unwrap();
+    }
+    sleep(Duration::from_secs(10)).await;
+    let id = master.volume("data").id;
+    let source = tempfile::tempdir().unwrap();
+    write(&source.path().join("new"), "imported");
+    let cut = async {
+        while master.cx.volumes.locks.holder(id).is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        cluster.cut_off(2);
+        Instant::now()
+    };
+    let import_files = || Box::pin(import(&cluster, directory(source.path()), None, true));
+    let (seen, lost) = tokio::join!(import_files(), cut);
+    // The lease of a test cluster, and the failover.
+    assert!(lost.elapsed() < Duration::from_secs(60), "{:?}", lost.elapsed());
+    let error = seen.outcome.unwrap_err();
+    assert!(error.hint.starts_with("repeat the command"), "{error:?}");
+    import_files().await.outcome.unwrap();
+    assert_eq!(read(&cluster, "data", "new").await.as_deref(), Some("imported"));
 }
 
 #[tokio::test]

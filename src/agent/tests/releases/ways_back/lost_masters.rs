@@ -95,6 +95,40 @@ async fn the_rollback_of_a_volume_ends_with_a_command_that_works_at_the_new_mast
 }
 
 #[tokio::test]
+async fn the_restore_of_a_file_ends_with_advice_that_works_at_the_new_master() {
+    // The restore of a database stops its service, and so takes a while.
+    const SAVED: &str = "SQLite format 3\0old";
+    let (cluster, data) = start_on_last_node().await;
+    let master = &cluster.nodes[2];
+    master.write(data, "app.db", SAVED);
+    take_point(&cluster, "good").await.unwrap();
+    master.write(data, "app.db", "new");
+    sleep(Duration::from_secs(10)).await;
+    let restore = |snapshot: &str| {
+        let request = VolumeRequest::Restore {
+            volume: name("data"),
+            snapshot: snapshot.to_owned(),
+            path: b"app.db".to_vec().into(),
+            into: None,
+            dry_run: false,
+        };
+        cluster.nodes[0].api.volume(request, mpsc::channel(1).0)
+    };
+    let cut = async {
+        while master.cx.volumes.locks.holder(data).is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        cluster.cut_off(2);
+        Instant::now()
+    };
+    let (done, lost) = tokio::join!(restore("good"), cut);
+    assert!(lost.elapsed() < FAILOVER_LIMIT, "{:?}", lost.elapsed());
+    let hint = done.unwrap_err().hint;
+    restore(hint.strip_prefix("repeat the command with snapshot ").expect(&hint)).await.unwrap();
+    assert_eq!(cluster.master_of(data).await.read(data, "app.db"), SAVED);
+}
+
+#[tokio::test]
 async fn a_move_whose_master_is_lost_ends_after_the_failover() {
     let (cluster, data) = start_on_last_node().await;
     let target = &cluster.nodes[1];
