@@ -54,10 +54,16 @@ fn header(kind: EntryType, size: u64) -> Header {
 }
 
 /// It blocks. After an error the output has no manifest, so Docker loads nothing.
+/// The tag comes last: it calls `before_tagging` once the whole archive has arrived, and returns its result.
 ///
 /// # Errors
 /// If the archive is not that of one image, or exceeds a limit.
-pub fn retag(from: impl Read, to: impl Write, image: &str) -> io::Result<()> {
+pub fn retag<T>(
+    from: impl Read,
+    to: impl Write,
+    image: &str,
+    before_tagging: impl FnOnce() -> T,
+) -> io::Result<T> {
     // It also bounds the extended headers, which are read into memory.
     let from = Metered { inner: from, left: Rc::default() };
     let allowance = Rc::clone(&from.left);
@@ -103,8 +109,12 @@ pub fn retag(from: impl Read, to: impl Write, image: &str) -> io::Result<()> {
     }
     manifest.repo_tags = vec![super::images::with_tag(image)];
     let text = serde_json::to_vec(&manifests)?;
+    // Docker may lock a layer until it has all of it, and the caller may wait for another load of that layer.
+    output.get_mut().flush()?;
+    let result = before_tagging();
     output.append_data(&mut header(EntryType::Regular, text.len() as u64), MANIFEST, &text[..])?;
-    output.into_inner()?.flush()
+    output.into_inner()?.flush()?;
+    Ok(result)
 }
 
 /// Reads no more than it is allowed to.
@@ -140,7 +150,7 @@ mod tests {
             )?;
         }
         let mut output = Vec::new();
-        retag(&archive.into_inner()?[..], &mut output, "own/app")?;
+        retag(&archive.into_inner()?[..], &mut output, "own/app", || ())?;
         let read = |entry: io::Result<tar::Entry<'_, _>>| {
             let mut entry = entry?;
             Ok((entry.path()?.display().to_string(), io::read_to_string(&mut entry)?))

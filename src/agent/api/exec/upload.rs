@@ -10,6 +10,8 @@ use flocker_model::exec::Input;
 use flocker_protocol::image::{ImageTask, NodeImage};
 use flocker_protocol::link::on_thread;
 use tokio::io::AsyncWriteExt as _;
+use tokio::runtime::Handle;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
@@ -40,13 +42,12 @@ pub(super) async fn run(
         .await
         .map_err(|why| failed(why).hint("send images through a node that has Docker"))?;
     // Projects may upload different images under one name. Each must learn its own id, and find its image later.
-    let is_load = matches!(task, ImageTask::Load);
-    let _turn = if is_load { Some(cx.images.turn(image).lock_owned().await) } else { None };
+    let mut turn = None;
     let mut layers = 0;
     match task {
         ImageTask::Find(wanted) if wanted.is_empty() => {}
         ImageTask::Find(wanted) => layers = docker.has_of(&wanted).await.unwrap_or(0),
-        ImageTask::Load => load(cx, image, stream).await?,
+        ImageTask::Load => turn = Some(load(cx, image, stream).await?),
         ImageTask::Untag => {
             if docker.identify(image).await.map_err(failed)?.is_some() {
                 docker.untag(image).await.map_err(failed)?;
@@ -54,7 +55,9 @@ pub(super) async fn run(
         }
     }
     let found = docker.identify(image).await.map_err(failed)?;
-    if is_load && let Some(loaded) = &found {
+    if turn.is_some()
+        && let Some(loaded) = &found
+    {
         let pin = ImagePin { id: loaded.id.clone(), ..ImagePin::default() };
         docker.tag(&pin.id, &pin.name(image)).await.map_err(failed)?;
     }
@@ -62,12 +65,21 @@ pub(super) async fn run(
     Ok(NodeImage { id: found.map(|own| own.id), created_ms, architecture, layers })
 }
 
-async fn load(cx: &Context, image: &str, stream: &mut Box<dyn Duplex>) -> Result<(), ApiError> {
+/// Returns the turn on the image's name. It takes that only after the archive has arrived, so that a slow client
+/// holds up nobody else.
+async fn load(
+    cx: &Context,
+    image: &str,
+    stream: &mut Box<dyn Duplex>,
+) -> Result<OwnedMutexGuard<()>, ApiError> {
     let (mut input, received) = tokio::io::duplex(BUFFER_BYTES);
     let (rewritten, output) = tokio::io::duplex(BUFFER_BYTES);
     let (from, to, name) =
         (SyncIoBridge::new(received), SyncIoBridge::new(rewritten), image.to_owned());
-    let rewriting = on_thread(move || retag(from, io::BufWriter::new(to), &name));
+    let turn = cx.images.turn(image);
+    let runtime = Handle::current();
+    let take_turn = move || runtime.block_on(turn.lock_owned());
+    let rewriting = on_thread(move || retag(from, io::BufWriter::new(to), &name, take_turn));
     let receiving = async move {
         while let Ok(Ok(Some(Input::Bytes(bytes)))) = timeout(IDLE_TIMEOUT, hear(stream)).await {
             // After the archive's end or an error, the rest is read so that the client gets the answer.
@@ -77,13 +89,37 @@ async fn load(cx: &Context, image: &str, stream: &mut Box<dyn Duplex>) -> Result
     let loading = cx.images.local.load(ReaderStream::with_capacity(output, BUFFER_BYTES));
     let ((), rewritten, loaded) = tokio::join!(receiving, rewriting, loading);
     match (rewritten?, loaded) {
-        (Ok(()), Ok(())) => Ok(()),
+        (Ok(turn), Ok(())) => Ok(turn),
         (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(ApiError::new(ErrorCode::Usage, format!("cannot load the image: {error}")))
         }
         (_, loaded) => {
             let why = loaded.err().unwrap_or_default();
             Err(ApiError::internal(format!("Docker on {} cannot load the image: {why}", cx.name)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::wiring::testing::{Profile, TestCluster};
+    use crate::api::attach::say;
+
+    #[tokio::test]
+    async fn a_stalled_upload_leaves_its_name_to_others() {
+        let cluster = TestCluster::in_real_time(&["test"], Profile::Containers).await;
+        let cx = &cluster.nodes[0].cx;
+        // With so small a buffer, the client has said something only once the agent is reading.
+        let (mut client, server) = tokio::io::duplex(1);
+        let mut stream: Box<dyn Duplex> = Box::new(server);
+        let stalling = async {
+            say(&mut client, &Input::Bytes(vec![1; 100].into())).await.expect("sends");
+            cx.images.turn("app").try_lock_owned().is_ok()
+        };
+        tokio::select! {
+            _ = Box::pin(run(cx, "app", ImageTask::Load, &mut stream)) => panic!("the upload has ended"),
+            is_free = stalling => assert!(is_free),
         }
     }
 }
