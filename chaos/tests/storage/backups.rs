@@ -106,7 +106,6 @@ async fn a_restore_that_loses_its_master_names_a_command_that_works_as_root() ->
     let node = &mesh.nodes()[asker];
     node.run(&Vec::from_iter(command.split_whitespace())).await?;
     ensure!(in_volume(node, "cat note").await?.trim() == "saved");
-    mesh.node_mut(master)?.revive().await?;
     mesh.judge_logs()?;
     mesh.stop().await
 }

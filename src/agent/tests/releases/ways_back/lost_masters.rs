@@ -114,8 +114,11 @@ async fn the_restore_of_a_file_ends_with_advice_that_works_at_the_new_master() {
         };
         cluster.nodes[0].api.volume(request, mpsc::channel(1).0)
     };
+    let file = master.live(data).unwrap().join("app.db");
     let cut = async {
-        while master.cx.volumes.locks.holder(data).is_none() {
+        let began = Instant::now();
+        while !std::fs::read_to_string(&file).is_ok_and(|content| content == SAVED) {
+            assert!(began.elapsed() < Duration::from_secs(10), "the file is not restored");
             sleep(Duration::from_millis(1)).await;
         }
         cluster.cut_off(2);
