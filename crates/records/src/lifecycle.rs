@@ -11,16 +11,19 @@ use flocker_model::{
     Condition, ContainerSpec, Dependency, RestartPolicy, ServiceProgress, ServiceSpec,
 };
 use flocker_placement::instances::number_of;
+use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 
 pub mod database;
 mod jobs;
 pub mod naming;
 pub mod schedule;
+pub mod tasks;
 
 use crate::annotations::UNHEALTHY;
 use crate::instance::limits;
 use crate::spec_hash::{self, add_fields};
+use crate::startup::Startup;
 use crate::view::{memoized_for, networks_of};
 use crate::{docker_stops, isolation, mirrors};
 
@@ -253,6 +256,27 @@ pub fn listens(view: &MapView, service: &ServiceSpec) -> Option<bool> {
     known
         .listens
         .filter(|_| previous.is_none_or(|previous| program(&previous.spec) == program(service)))
+}
+
+/// Whether it is a server: clients are led to it, or it has opened a port. It need not have had a client yet.
+/// A port that its file names counts until it has been found closed.
+pub fn takes_requests(view: &MapView, service: &ServiceSpec) -> bool {
+    let Some(container) = service.engine.container() else { return true };
+    let seen_open = progress(view, service.id).listens;
+    seen_open.unwrap_or_else(|| container.port.is_some_and(|port| port != 0))
+        || service.health_path.is_some()
+        || service.options().ensemble().is_some()
+        || !Startup::of(view, service.id).ports.is_empty()
+        || is_public(view, service)
+}
+
+/// Whether a route or a published port leads to it.
+pub fn is_public(view: &MapView, service: &ServiceSpec) -> bool {
+    view.routes().any(|route| route.spec.service == service.id)
+        || view.projects().any(|project| {
+            let mut published = project.endpoints.iter().filter(|(_, own)| !own.ports.is_empty());
+            published.any(|(key, _)| project.services.get(key) == Some(unit(service)))
+        })
 }
 
 /// The time limits for an instance of this service.

@@ -25,16 +25,7 @@ impl Context {
         if services.len() < 2 {
             return vec![services];
         }
-        let has_ports = |service: &ServiceSpec| {
-            view.projects().any(|project| {
-                let mut published =
-                    project.spec.endpoints.iter().filter(|(_, it)| !it.ports.is_empty());
-                published.any(|(key, _)| project.spec.services.get(key) == Some(unit(service)))
-            })
-        };
-        layers(services, |service| {
-            has_ports(service) || view.routes().any(|it| it.spec.service == service.id)
-        })
+        layers(services, |service| lifecycle::is_public(&view, service))
     }
 
     /// The services of a volume that are to run now.
