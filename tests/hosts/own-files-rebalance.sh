@@ -6,7 +6,7 @@
 
 cat >compose.yaml <<'YAML'
 services:
-  db: {image: 'busybox:debian', command: [sleep, '9999'], stop_grace_period: 1s, volumes: ['data:/data']}
+  db: {image: 'busybox:debian', command: [sleep, '9999'], restart: always, stop_grace_period: 1s, volumes: ['data:/data']}
 volumes: {data: }
 YAML
 

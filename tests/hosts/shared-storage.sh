@@ -18,6 +18,7 @@ services:
   writer:
     image: busybox:debian
     command: [sh, -c, 'while :; do echo \$\$FLOCKER_EPOCH >>/data/log; sleep 0.1; done']
+    restart: always
     stop_grace_period: 1s
     volumes: ['$nas/data:/data']
   reader:

@@ -23,6 +23,7 @@ pub(crate) mod removal;
 mod restored;
 pub(crate) mod routes;
 pub(crate) mod settled;
+pub(crate) mod tasks;
 pub(crate) mod together;
 
 use crate::effects::Effect;
@@ -57,6 +58,8 @@ pub(crate) enum Check {
     /// A read replica follows its primary into the past only on request, and its data is kept.
     ReplicaDataKept,
     ScheduledRunOnce,
+    /// A task without a restart policy starts again only on request.
+    TaskRunsOnce,
     /// No two machines have the floating address at once.
     OneAddressHolder,
     SuccessHappened,

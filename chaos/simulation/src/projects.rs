@@ -64,7 +64,7 @@ volumes:
 
 /// The shop's job, and what waits for it.
 const MIGRATION: [&str; 2] = [
-    "migrate: {<<: *base, command: [job, migrate], volumes: ['data:/data'], restart: 'no', depends_on: [db]}",
+    "migrate: {<<: *base, command: [job, migrate], volumes: ['data:/data'], restart: 'on-failure:1', depends_on: [db]}",
     "{migrate: {condition: service_completed_successfully}}",
 ];
 
@@ -84,7 +84,7 @@ volumes: {d: {}, e: {}, ";
 
 const PAIR_FILE: &str = "
 services:
-  setup: {<<: *base, command: [job, setup], volumes: ['certs:/data'], restart: 'no'}
+  setup: {<<: *base, command: [job, setup], volumes: ['certs:/data'], restart: 'on-failure:1'}
   primary:
     <<: *base
     command: [write, primary]

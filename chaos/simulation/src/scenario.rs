@@ -13,7 +13,7 @@ mod way_back;
 use crate::checks::settled::{self, is_quiet};
 use crate::checks::{
     Check, conversions, data, dns, downtime, expected, floating, kept_history, layers, machines,
-    members, removal, together,
+    members, removal, tasks, together,
 };
 use crate::cluster::{self, within};
 use crate::faults::lasting;
@@ -86,6 +86,9 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
         verify_all(&status).await?;
     }
     end(plan, &status).await;
+    if matches!(plan.ending, Ending::PowerLoss) && chance(0.25) {
+        tasks::probe().await;
+    }
     Ok(())
 }
 

@@ -18,6 +18,7 @@ pub mod secrets;
 pub mod startup;
 pub mod stateless;
 pub mod stats;
+pub mod tasks;
 pub mod turns;
 pub mod updates;
 pub mod work;

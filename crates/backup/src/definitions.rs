@@ -53,7 +53,10 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
         let Some((project, listed)) = all.service_owner(saved).zip(view.service(&saved.id)) else {
             continue;
         };
-        match ran::definition(&view, project, listed) {
+        let ran = ran::definition(&view, project, listed);
+        let code = ran.as_ref().and_then(|spec| lifecycle::tasks::outcome(&view, spec));
+        all.exit_codes.extend(code.map(|code| (saved.id, code)));
+        match ran {
             None => absent.push(saved.id),
             Some(spec) if spec == listed.spec => {
                 let is_unready = ran::was_never_ready(&view, project, listed);

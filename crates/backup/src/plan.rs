@@ -50,6 +50,8 @@ pub(crate) struct Plan {
     pub(crate) late: Vec<ServiceId>,
     /// The services that are not waited for.
     pub(crate) never_ready: BTreeSet<Name>,
+    /// The tasks that do not run again.
+    pub(crate) exit_codes: BTreeMap<ServiceId, i32>,
     pub(crate) report: Restored,
     pub(crate) warnings: Vec<String>,
     /// Why no whole volume can be replaced.
@@ -138,6 +140,7 @@ impl Input<'_> {
             .collect();
         for (service, draft) in saved.services.iter().zip(&drafts.services) {
             self.service(&mut plan, service.clone(), &ids)?;
+            self.keep_outcome(&mut plan, &service.spec, ids[&service.spec.id]);
             if service.spec.volume.is_none() {
                 placer.check_instances(draft, (ids[&service.spec.id], service.spec.instances))?;
             }
@@ -368,6 +371,18 @@ impl Input<'_> {
         }
         plan.records.services.push(service);
         Ok(())
+    }
+
+    /// A task that had ended stays so. A job that others wait for runs, as it does in a deployment.
+    fn keep_outcome(&self, plan: &mut Plan, saved: &ServiceSpec, id: ServiceId) {
+        let Some(code) = self.selected.saved.exit_codes.get(&saved.id).copied() else { return };
+        if saved.options().job && self.is_part_of_migration(saved) {
+            return;
+        }
+        plan.exit_codes.insert(id, code);
+        if code != 0 {
+            plan.never_ready.insert(saved.name.clone());
+        }
     }
 
     /// Whether it waits for a job to complete, or is such a job.

@@ -37,6 +37,9 @@ pub struct Definitions {
     /// The servers that had not yet been ready, and that a restore does not wait for.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) never_ready: BTreeSet<ServiceId>,
+    /// The tasks that a restore does not run again, with their exit codes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) exit_codes: BTreeMap<ServiceId, i32>,
     /// Whether the services are those that ran. Before 0.5.0, they were those that were wanted.
     #[serde(default)]
     pub(crate) is_what_ran: bool,

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LastMove, PlacementRules, Revision, ServiceSpec, Update, UpdateOutcome, UpdatePolicy};
 
-/// What happens when a container exits on its own. A container that is killed by a signal or loses
-/// its node is restarted under every policy.
+/// What happens when a container exits on its own. A server that loses its node is restarted under
+/// every policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -14,8 +14,7 @@ pub enum RestartPolicy {
     /// The container is always restarted.
     #[default]
     Always,
-    /// No policy is specified. A container that exits with code 0 and has never listened on its
-    /// port is considered completed.
+    /// No policy is specified. A container is restarted only if it has listened on its port.
     Unset,
     /// Exit code 0 completes the container. Otherwise it is restarted, up to this many times.
     OnFailure(Option<u32>),

@@ -56,6 +56,8 @@ pub struct Effects {
     pub services_with_other_secrets: BTreeSet<String>,
     /// The routes and services that could be among the above, but whose file was not given.
     pub not_compared: BTreeSet<String>,
+    /// The services that are not started again after an error, a failover or a reboot.
+    pub tasks: BTreeSet<String>,
     /// The projects that are clones.
     pub clones: BTreeSet<String>,
 }

@@ -67,7 +67,7 @@ pub struct Terms {
     pub monitor: Option<Duration>,
     /// Nothing leads to its main port, and that has never been open.
     pub port_is_optional: bool,
-    /// Not for a job, nor while Docker could not start a successor.
+    /// Not for a job or a task, nor while Docker could not start a successor.
     pub may_restart: bool,
 }
 
@@ -301,7 +301,7 @@ impl ExitTerms {
         };
         let is_final = match self.policy {
             RestartPolicy::Always => false,
-            RestartPolicy::Unset => code == 0 && !self.has_listened,
+            RestartPolicy::Unset => !self.has_listened,
             RestartPolicy::OnFailure(limit) => {
                 code == 0 || limit.is_some_and(|limit| self.failures >= limit)
             }

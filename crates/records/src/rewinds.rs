@@ -11,6 +11,8 @@ use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 use serde::{Deserialize, Serialize};
 
+use crate::lifecycle::tasks;
+
 /// A master has been silent for at least this long when another takes over.
 const SILENCE: Duration = Duration::from_secs(2);
 
@@ -65,6 +67,7 @@ pub fn dependants(view: &MapView, volume: VolumeId) -> Vec<&ServiceSpec> {
     found.retain(|own| {
         own.volume_id() != Some(volume)
             && !own.options().job
+            && !tasks::is_declared(view, own)
             && own.options().restarts_on_data_loss()
     });
     found

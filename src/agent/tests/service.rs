@@ -9,6 +9,7 @@ mod monitor;
 mod resizing;
 mod saving;
 mod stateless_executor;
+mod tasks;
 mod trials;
 mod turns;
 mod updates;

@@ -228,7 +228,7 @@ pub(crate) fn is_explained(problem: &Problem, status: &Status) -> bool {
         {
             true
         }
-        // As in Compose, a job that was killed does not run again by itself. Its dependants wait for it.
+        // As in Compose, a job that has used up its retries does not run again by itself. Its dependants wait for it.
         ProblemKind::ServiceDown | ProblemKind::UpdateStalled
             if ["migrate exited with code 137", "migrate to complete, which has failed"]
                 .iter()

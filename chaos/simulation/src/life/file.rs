@@ -337,6 +337,8 @@ impl File {
             let mut job = container("job", "upgrade", code, &is_broken.to_string());
             job["volumes"] = json!([format!("{MIGRATED}:/{MIGRATED}")]);
             job["depends_on"] = json!(["sql"]);
+            // Without a policy, it would stay failed after a fault.
+            job["restart"] = json!("on-failure:1");
             services["upgrade"] = job;
             services["site"]["depends_on"] =
                 json!({"upgrade": {"condition": "service_completed_successfully"}});

@@ -5,6 +5,7 @@ use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 use flocker_placement::instances::{Site, shares};
 use flocker_plan::model::Decode as _;
+use flocker_records::lifecycle::tasks::INTERRUPTED;
 use flocker_records::lifecycle::{
     Phase, awaited, effective, fallback, is_unhealthy, named, schedule,
 };
@@ -54,6 +55,11 @@ pub fn check_can_start(cx: &Context, service: &ServiceSpec) -> Result<(), ApiErr
             && updates::pending(&view, other).is_none_or(|pending| !pending.update.reversible)
     };
     let (culprit, text) = match cx.phase(service) {
+        Phase::Exited(INTERRUPTED) => {
+            let text = format!("service {name} was interrupted or exited with code {INTERRUPTED}");
+            let hint = format!("run it again: flocker service restart {name}");
+            return Err(ApiError::internal(text).hint(hint));
+        }
         Phase::Exited(code) if code != 0 => {
             (name.clone(), format!("service {name} exited with code {code}"))
         }
@@ -106,9 +112,14 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
             }
             Phase::Exited(code) => {
                 shown.state = ServiceState::Failed;
+                let (how, verb) = if code == INTERRUPTED {
+                    ("was interrupted or exited", "restart")
+                } else {
+                    ("exited", "logs")
+                };
                 let text =
-                    format!("service {name} exited with code {code} and will not be restarted");
-                let command = Some(format!("flocker service logs {name}"));
+                    format!("service {name} {how} with code {code} and will not be restarted");
+                let command = Some(format!("flocker service {verb} {name}"));
                 let id = Kind::ServiceDown.of_service(name);
                 found.push(Finding::critical(id, text).command(command));
             }

@@ -279,7 +279,11 @@ async fn sweep(cx: &Context) {
                         || (own.is_stateless() && is_taken)
                 }
             };
-        if !needs_restart || !is_working || service.spec.options().job || !cx.docker.answers() {
+        let runs_once = || {
+            service.spec.options().job
+                || flocker_records::lifecycle::tasks::runs_once(&cx.map_view(), &service.spec)
+        };
+        if !needs_restart || !is_working || runs_once() || !cx.docker.answers() {
             continue;
         }
         tracing::info!(service = %service.spec.name, "restarting a container that has no valid cluster address");

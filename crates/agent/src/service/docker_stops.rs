@@ -104,6 +104,7 @@ async fn pass(
             Some(service) if nodes(&view, service).contains(&cx.me) => {}
             _ => {
                 let permit = Permit::always(Unconditional::Unwanted);
+                super::tasks::release(cx, own).await;
                 if cx.engine.stop(own, GRACE, &permit).await.is_ok() {
                     next.remove(&own);
                 }

@@ -7,9 +7,10 @@ use flocker_api::ApiError;
 use flocker_base::{ServiceId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::annotations::START_EMPTY;
+use flocker_records::lifecycle::tasks::{is_declared, is_task};
 use flocker_records::{ensembles, updates};
 
-use super::turns;
+use super::{tasks, turns};
 use crate::context::capabilities::{self, Capability};
 use crate::context::master_loss::unless_down;
 use crate::context::rpc_client::call_peer;
@@ -46,7 +47,11 @@ pub(super) fn facts(cx: &Context, volume: VolumeId, disrupts: impl Fn(ServiceId)
             .volume(&volume)
             .and_then(|it| cx.docker_volumes.unused(&cx.name, it).err()),
         replaced: member.filter(|it| START_EMPTY.contains(&view, &it.id)).map(|it| it.name.clone()),
-        job: find(&|it| it.options().job && (cx.services.runs.of(it.id).is_some() || runs(it.id))),
+        job: find(&|it| {
+            (cx.services.runs.of(it.id).is_some() || runs(it.id))
+                && (it.options().job || is_declared(&view, it))
+        }),
+        task: find(&|it| runs(it.id) && tasks::is_marked_here(cx, it.id) && is_task(&view, it)),
         session: cx.services.runs.one_offs.on(volume).or(stopped),
         is_change_due: find(&|service| {
             runs(service.id) && cx.services.readiness.is_change_due(service)

@@ -174,7 +174,10 @@ fn terms(cx: &Context, service: &ServiceSpec, instance: &Instance, life: Life) -
         monitor: pending.map(|pending| pending.policy.monitor),
         port_is_optional: !is_settled && lifecycle::listen_within(&view, service).is_some(),
         // A member's check also fails when its peers do.
-        may_restart: !is_member && !service.options().job && cx.docker.can_run(service),
+        may_restart: !is_member
+            && !service.options().job
+            && !lifecycle::tasks::runs_once(&view, service)
+            && cx.docker.can_run(service),
     }
 }
 

@@ -2,7 +2,7 @@
 //! `depends_on` and the restart policies act on these records; see [`lifecycle`].
 //!
 //! A job counts as completed only after its writes are on a replica, so that no failover finds the record
-//! without the data. If this agent dies before the record is written, the job runs again.
+//! without the data. If this agent dies before the record is written, the run counts as interrupted.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, VolumeId};
-use flocker_engine::Exit;
+use flocker_engine::{Ended, Exit};
 use flocker_gossip::map::{Annotation, Edit, MapView};
 use flocker_gossip::model::{ServiceProgress, ServiceSpec};
 use flocker_plan::deploy::project::unit;
@@ -23,7 +23,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::monitor;
+use super::{monitor, tasks};
 use crate::context::Context;
 use crate::context::lookup::remote_master;
 use crate::context::rpc_client::call_peer;
@@ -158,13 +158,20 @@ impl Reporter {
             .remove(&service)
             .filter(|(of, _)| *of == revision)
             .map_or(0, |(_, count)| count);
-        let Some(code) = updates::final_code(&view, &spec, exit.how, failures) else {
+        let code = updates::final_code(&view, &spec, exit.how, failures);
+        if code.is_none() {
             self.failures.insert(service, (revision, failures.saturating_add(1)));
-            return self.decided(&exit);
-        };
+            if exit.how == Ended::Unknown || !tasks::is_marked_here(&cx, service) {
+                return self.decided(&exit);
+            }
+        }
         self.recording.insert(exit.service);
         self.tasks.spawn(async move {
-            record_exit(&cx, &spec, (revision, code), &exit).await;
+            match code {
+                Some(code) => record_exit(&cx, &spec, (revision, code), &exit).await,
+                // It has failed its update, whose policy decides what runs next.
+                None => tasks::forget(&cx, service).await,
+            }
             exit
         });
     }
@@ -177,7 +184,7 @@ impl Reporter {
         self.cx.services.stateless.wake();
     }
 
-    /// Services whose exits were missed are started again.
+    /// Services whose exits were missed are started again, unless they are tasks.
     async fn forget_missed(&self) {
         let running = self.cx.engine.instances().await;
         self.cx
@@ -240,7 +247,7 @@ pub async fn replicate(cx: &Context, volume: VolumeId) {
 }
 
 /// Changes records in one write. Returns whether the map has the changes, or has no use for them.
-async fn update(
+pub(super) async fn update(
     cx: &Context,
     mut news: Vec<ServiceProgress>,
     annotations: Vec<Annotation>,

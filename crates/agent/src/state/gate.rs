@@ -79,8 +79,10 @@ pub struct Facts {
     pub docker_mount: Option<ApiError>,
     /// A member that has yet to be emptied.
     pub replaced: Option<Name>,
-    /// A job that runs, or whose result is not recorded yet.
+    /// A job, or a task with `restart: "no"`, that runs or whose result is not recorded yet.
     pub job: Option<Name>,
+    /// Any running task. Only a command may start it again.
+    pub task: Option<Name>,
     /// The description of a `run`, a `cp`, a scheduled run, or a stop through Docker.
     pub session: Option<String>,
     /// Whether a running service will change the volume's storage or layout when it starts again.
@@ -154,6 +156,7 @@ pub fn may_disrupt(facts: &Facts, intent: Intent) -> Result<Permit, Obstacle> {
         ),
         (facts.replaced.clone().map(Obstacle::Replacement), moves),
         (facts.job.clone().map(Obstacle::Job), spares_jobs),
+        (facts.task.clone().map(Obstacle::Job), intent == Intent::MoveForLoad),
         (facts.session.clone().map(Obstacle::Session), spares_jobs && intent != Intent::ForcedMove),
         (facts.updating.clone().map(Obstacle::Update), intent == Intent::MoveForLoad),
         (member_obstacle(facts, intent), intent.takes_turn()),

@@ -20,7 +20,7 @@ use super::{emptying, exits, log_directory, members, storage, trials};
 use crate::context::error::StepError;
 use crate::context::host_paths::read_only::lacks_files;
 use crate::context::{Context, primaries, sessions};
-use crate::service::{bundles, gate, images, pairs, secrets, updates};
+use crate::service::{bundles, gate, images, pairs, secrets, tasks, updates};
 use crate::state::gate::Permit;
 use crate::state::layout_gate::Writers;
 use crate::state::pairs::is_stop_pending;
@@ -110,6 +110,7 @@ pub(super) async fn stop(
     cx.network.wake();
     let grace =
         cx.services.runs.stops.timeout(service, cx.now()).unwrap_or_else(|| grace(cx, service));
+    tasks::release(cx, service).await;
     let stopping = cx.engine.stop(service, grace, permit);
     let (stopped, _) = sessions::watch_stop(cx, (service, grace), stopping).await;
     cx.refresh_routes();
@@ -191,6 +192,9 @@ async fn start_as(
     Box::pin(log_directory::reconcile(cx, spec)).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;
+    if !Box::pin(tasks::begin(cx, service)).await? {
+        return Ok(());
+    }
     if let Some(wanted) = launch.wanted_as.clone() {
         cx.services.readiness.launched(launch.service, wanted, cx.now());
     }
@@ -200,6 +204,7 @@ async fn start_as(
     let started = cx.engine.start(&launch).await.map_err(|error| {
         if cx.now() < stalled_at { StepError::Engine(error) } else { StepError::Stalled(error) }
     });
+    tasks::after_start(cx, service, started.as_ref().ok()).await;
     let instance = started.inspect_err(|_| cx.services.runs.retain(|it| it != service.id))?;
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
     Ok(())

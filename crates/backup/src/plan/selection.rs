@@ -122,6 +122,8 @@ pub(crate) fn rewind(
         all.never_run.extend(earlier.never_run.get(&service.spec.id));
         all.never_ready.remove(&service.spec.id);
         all.never_ready.extend(earlier.never_ready.get(&service.spec.id));
+        all.exit_codes.remove(&service.spec.id);
+        all.exit_codes.extend(earlier.exit_codes.get_key_value(&service.spec.id));
         all.services.push(service);
     }
     for volume in earlier.volumes {

@@ -328,7 +328,7 @@ async fn until_exit(
                 let result = project.replicas(&found, &source).iter().find_map(Replica::exit_code);
                 return exit_with(result.filter(|_| !source.contains(name)).unwrap_or(code));
             }
-            // Flocker restarts a failed service without a restart policy, and Compose does not.
+            // Flocker restarts a failed server without a restart policy, and Compose does not.
             let file = project.files.as_ref().map(|files| files.service(written));
             let has_policy = file.is_some_and(|own| {
                 !own["restart"].is_null() || !own["deploy"]["restart_policy"].is_null()

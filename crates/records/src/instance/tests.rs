@@ -193,7 +193,7 @@ fn exits_by_policy_update_and_volume() {
     // The last two columns: without an update, and in a paused update on a volume.
     for (policy, failures, has_listened, usual, paused) in [
         (Always, 0, false, restarts, restarts),
-        (Unset, 0, false, completes, restarts),
+        (Unset, 0, false, ends, fails),
         (Unset, 0, true, restarts, restarts),
         (OnFailure(None), 99, true, completes, restarts),
         (OnFailure(Some(2)), 1, false, completes, restarts),

@@ -7,10 +7,11 @@ use flocker_gossip::map::MapView;
 use flocker_manifest::RouteDraft;
 use flocker_manifest::route::is_ssh;
 use flocker_manifest::route::rules::{Rule, has_own_rule, url};
-use flocker_model::{ProjectSpec, RouteKey, SecretUse, ServiceSpec};
+use flocker_model::{ProjectSpec, RestartPolicy, RouteKey, SecretUse, ServiceSpec};
 use flocker_plan::deploy::key_of_member;
 use flocker_plan::deploy::project::unit;
 use flocker_protocol::upgrade::{Effects, ProjectFile, Question};
+use flocker_records::lifecycle::{self, tasks};
 use flocker_records::view::sites_of;
 use flocker_routes_core::sites::Inherited;
 
@@ -26,6 +27,8 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
     let mut effects = Effects::default();
     let keys = view.routes().map(|listed| &listed.spec.key);
     effects.ssh_routes.extend(keys.filter(|key| is_ssh(key)).map(url));
+    let services = view.services().filter(|service| loses_restarts(view, service));
+    effects.tasks.extend(services.map(|service| service.name.to_string()));
     let mut added = BTreeSet::new();
     for project in view.projects().map(|listed| &listed.spec) {
         if project.cloned_from.is_some() {
@@ -44,6 +47,13 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
     effects.inheriting_routes = inheriting(view, &question.rules);
     effects.restricted_added_routes = restricted_once_added(view, &added);
     effects
+}
+
+/// Whether 0.5.0 restarted it after an error or an interruption, and this release does not.
+fn loses_restarts(view: &MapView, service: &ServiceSpec) -> bool {
+    tasks::is_task(view, service)
+        || (lifecycle::policy(service) == RestartPolicy::Unset
+            && lifecycle::listens(view, service) != Some(true))
 }
 
 fn is_from_file(route: &Route) -> bool {

@@ -1,6 +1,7 @@
 //! Restarts the services that may remember writes which a volume no longer has. The volume's master does so, in the
 //! order of `depends_on`, once the volume's own services are ready.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +13,11 @@ use flocker_base::{Name, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_protocol::lifecycle::{Lifecycle, Verb};
 use flocker_records::annotations::REWIND;
+use flocker_records::lifecycle::tasks::is_task;
 use flocker_records::rewinds::{self, Rewind};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -24,23 +28,34 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const ATTEMPTS: u8 = 3;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Each volume's dependants restart on their own, because a service may take minutes to stop or to become ready.
 pub async fn watch(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
     let pending = |view: &MapView| Vec::from_iter(REWIND.all(view).filter(|(_, it)| it.is_pending));
-    let work = async {
-        loop {
-            cx.next_round(INTERVAL, |view| !pending(view).is_empty()).await;
-            let mut due = pending(&cx.map_view());
-            due.retain(|(volume, _)| is_ready(&cx, *volume));
-            let each = due.into_iter().map(async |(volume, rewind)| {
-                if let Err(error) = Box::pin(settle(&cx, volume, rewind)).await {
-                    tracing::debug!(%volume, %error, "its dependants are not restarted yet");
+    let mut busy = BTreeSet::new();
+    let mut settling = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            Some(volume) = settling.next() => {
+                busy.remove(&volume);
+            }
+            () = cx.next_round(INTERVAL, |view| !pending(view).is_empty()) => {
+                for (volume, rewind) in pending(&cx.map_view()) {
+                    if is_ready(&cx, volume) && busy.insert(volume) {
+                        settling.push(try_to_settle(&cx, volume, rewind));
+                    }
                 }
-            });
-            join_all(each).await;
+            }
         }
-    };
-    stop.run_until_cancelled(Box::pin(work)).await;
-    Ok(())
+    }
+}
+
+async fn try_to_settle(cx: &Arc<Context>, volume: VolumeId, rewind: Rewind) -> VolumeId {
+    if let Err(error) = Box::pin(settle(cx, volume, rewind)).await {
+        tracing::debug!(%volume, %error, "its dependants are not restarted yet");
+    }
+    volume
 }
 
 /// Whether this node is the volume's master, and its servers are healthy, apart from some that are stopped.
@@ -122,6 +137,8 @@ async fn outdated(cx: &Context, volume: VolumeId, rewind: &Rewind) -> Result<Vec
     let view = cx.map_view();
     let mut all = rewinds::dependants(&view, volume);
     all.retain(|own| !own.stopped && cx.is_active(own));
+    // Nobody has asked for a failover.
+    all.retain(|own| rewind.failover.is_none() || !is_task(&view, own));
     let ids = Vec::from_iter(all.iter().map(|own| own.id));
     // Ages are measured later than this, so none seems too young.
     let asked_at = cx.clock.wall();

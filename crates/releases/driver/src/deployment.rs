@@ -14,7 +14,7 @@ use flocker_gossip::map::{Amendment, Edit};
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::Deployment;
 use flocker_plan::deploy::{self, Existing};
-use flocker_records::annotations::HELD_SECRET;
+use flocker_records::annotations::{HELD_SECRET, TASK_RUN};
 use flocker_records::route_changes::{Authority, RouteChange};
 use flocker_records::saved_secrets;
 use flocker_routes::route_rules;
@@ -138,7 +138,7 @@ pub async fn forget(cx: &Context, spec: &ServiceSpec) -> Result<Removed, ApiErro
     Ok(Removed { service, routes, volume_kept: volume })
 }
 
-/// Removes the routes, progress and saved secrets of a service that has been deleted.
+/// Removes the routes, progress, runs and saved secrets of a service that has been deleted.
 async fn forget_traces(cx: &Context, service: ServiceId) -> Result<(), ApiError> {
     // Whoever deploys it again here must not find it unchanged.
     cx.until_map(|map| map.service(&service).is_none()).await;
@@ -147,6 +147,7 @@ async fn forget_traces(cx: &Context, service: ServiceId) -> Result<(), ApiError>
     let mut edits: Vec<_> = routes.map(|route| Edit::DeleteRoute(route.key.clone())).collect();
     edits.extend(view.progress(&service).map(|_| Edit::DeleteProgress(service)));
     let mut saved = HELD_SECRET.remove_under(&view, &service);
+    saved.extend(TASK_RUN.remove_under(&view, &service));
     saved.extend(saved_secrets::of(&view, service).map(|saved| saved.removal()));
     if !edits.is_empty() || !saved.is_empty() {
         cx.map.edit_annotated(&edits, &saved).map_err(|e| ApiError::internal(e.to_string()))?;

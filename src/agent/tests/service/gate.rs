@@ -153,7 +153,7 @@ async fn a_service_does_not_start_on_old_files_while_a_member_that_shares_them_a
 }
 
 /// The job `task` needs `db`, and shares its volume.
-const WITH_JOB: &str = "services: {db: {image: db, volumes: ['a:/data']}, \
+const WITH_JOB: &str = "services: {db: {image: db, restart: always, volumes: ['a:/data']}, \
     task: {image: app, volumes: ['a:/a'], depends_on: [db]}, \
     web: {image: app, depends_on: {task: {condition: service_completed_successfully}}}}\nvolumes: {a: }";
 

@@ -7,7 +7,7 @@ use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::api::ProblemKind;
 
 const KEY: &str = "x-flocker: {log-directory: wal}";
-const FILE: &str = "services: {db: {image: db, volumes: ['a:/data']}}
+const FILE: &str = "services: {db: {image: db, restart: always, volumes: ['a:/data']}}
 volumes: {a: {x-flocker: {log-directory: wal}}}";
 
 /// Waits until every node reports this path and state, and a problem or none.

@@ -110,7 +110,7 @@ async fn a_change_of_layout_waits_for_a_run() {
     let node = cluster.master_of(service.volume_id().unwrap()).await;
     let slot = Slot::for_command(&node.cx, &service, "run").await.unwrap();
     slot.start_attached(None, |_| {}).await.unwrap();
-    cluster.up("services: {app: {image: app, volumes: [/data, /more]}}").await;
+    cluster.up("services: {app: {image: app, restart: always, volumes: [/data, /more]}}").await;
     sleep(Duration::from_secs(5)).await;
     assert!(node.engine.is_running(slot.id) && node.engine.is_running(service.id));
     node.engine.crash(service.id);

@@ -37,6 +37,7 @@ use crate::context::error::StepError;
 use crate::context::{Context, colocation};
 use crate::rpc::StatelessReport;
 use crate::service::monitor::Monitors;
+use crate::service::tasks;
 use crate::state;
 use crate::state::runs::one_off;
 use crate::state::stateless::LocalInstance;
@@ -430,6 +431,7 @@ impl Controller {
     fn can_start(&self, spec: &ServiceSpec) -> bool {
         self.cx.docker.can_run(spec)
             && self.cx.images.suffice_for(spec)
+            && !tasks::may_run_elsewhere(&self.cx, spec)
             && !(is_singleton(&self.cx.map_view(), spec) && self.may_run_elsewhere(spec))
     }
 

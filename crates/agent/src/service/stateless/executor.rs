@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use super::handover::{self, Remainder};
 use crate::context::Context;
 use crate::context::error::StepError;
-use crate::service::{bundles, secrets};
+use crate::service::{bundles, secrets, tasks};
 use crate::state::gate::{Permit, Unconditional};
 use crate::state::runs::one_off;
 use crate::state::stateless::{LocalInstance, definition, place_of};
@@ -46,6 +46,10 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
     if let Some(container) = &mut container {
         networks::name_replica(container, &service, id);
     }
+    if !Box::pin(tasks::begin(cx, &service)).await? {
+        locked(&cx.services.stateless.state).own.remove(&id);
+        return Ok(());
+    }
     cx.services.runs.begin(id, &service);
     let launch = Launch {
         service: id,
@@ -53,18 +57,19 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
         volume: VolumeId::from_bytes(*id.as_bytes()),
         epoch: Epoch::ZERO,
         container: container.map(|spec| Container { spec, volume_path: String::new() }),
-        command: service.command,
-        environment: service.environment,
+        command: service.command.clone(),
+        environment: service.environment.clone(),
         folder,
         host: cx.node.host,
-        health_path: service.health_path,
+        health_path: service.health_path.clone(),
         stop_grace: service.stop_grace,
         one_of,
         wanted_as: None,
         secrets,
     };
-    let instance =
-        cx.engine.start(&launch).await.inspect_err(|_| cx.services.runs.retain(|it| it != id))?;
+    let started = cx.engine.start(&launch).await;
+    tasks::after_start(cx, &service, started.as_ref().ok()).await;
+    let instance = started.inspect_err(|_| cx.services.runs.retain(|it| it != id))?;
     if let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id) {
         (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, cx.now());
     }
@@ -138,6 +143,7 @@ async fn end(cx: &Context, id: ServiceId, grace: Duration) -> Result<(), StepErr
         Some(own) => Box::pin(Remainder::of(cx, id, own)).await,
         None => None,
     };
+    tasks::release(cx, id).await;
     match cx.engine.stop(id, grace, &Permit::always(Unconditional::Stateless)).await {
         Ok(_) | Err(EngineError::NotHere { .. }) => {}
         Err(error) => return Err(error.into()),

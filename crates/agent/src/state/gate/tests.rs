@@ -126,6 +126,13 @@ fn without_a_majority_only_a_stopped_member_has_its_data_replaced() {
 }
 
 #[test]
+fn a_task_is_moved_on_request_and_never_for_load() {
+    let facts = Facts { task: Some(db()), ..Facts::default() };
+    may_disrupt(&facts, Intent::Move).unwrap();
+    assert_eq!(may_disrupt(&facts, Intent::MoveForLoad).unwrap_err(), Obstacle::Job(db()));
+}
+
+#[test]
 fn a_permit_keeps_the_turn() {
     let member = member("uu");
     let claim = Arc::downgrade(&member.claim);

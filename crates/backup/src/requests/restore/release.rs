@@ -150,6 +150,7 @@ pub(super) fn of_project(
                 updates: updates.unwrap_or_default(),
             })
             .collect(),
+        exit_codes: plan.exit_codes.clone(),
         routes,
         secrets: seal(cx, records, |name| used.contains(name))?,
     })

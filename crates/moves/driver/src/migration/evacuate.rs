@@ -15,6 +15,7 @@ use flocker_agent::context::replicas::replica_nodes;
 use flocker_agent::context::takeover::peer_can_receive;
 use flocker_agent::service::local_data::carrier;
 use flocker_agent::service::stateless::executor;
+use flocker_agent::service::tasks;
 use flocker_agent::state::gate::{Intent, Permit, Unconditional};
 use flocker_agent::state::locks::{VolumeLock, VolumeLocks};
 use flocker_agent::volume::{handover, services};
@@ -342,6 +343,9 @@ async fn stop(cx: &Context, instance: &Instance, lock: &VolumeLock) -> bool {
     let permit = Permit::always(Unconditional::Shutdown);
     let mut all_ended = true;
     for layer in services::stop_order(cx, instance.volume) {
+        for id in &layer {
+            tasks::release(cx, *id).await;
+        }
         let stops = layer.into_iter().map(|id| {
             cx.proxy.hold(id);
             cx.services.readiness.forget(id);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flocker_agent::context::{Context, primaries, sessions};
+use flocker_agent::service::tasks;
 use flocker_agent::state::gate::Permit;
 use flocker_agent::volume::services;
 use flocker_api::ApiError;
@@ -47,6 +48,7 @@ pub(super) async fn stop(
     permit: &Permit,
 ) -> (Result<Option<Clearing>, ApiError>, usize) {
     primaries::withdraw(cx, id).await;
+    tasks::release(cx, id).await;
     let longest = if is_leaving { LONGEST_GRACE } else { Duration::MAX };
     let grace = services::grace(cx, id).min(longest);
     sessions::watch_stop(cx, (id, grace), stop_within(cx, id, grace, permit.clone())).await

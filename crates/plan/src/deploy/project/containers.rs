@@ -57,7 +57,9 @@ impl Resolver<'_> {
                 .and_then(|it| self.mesh.services(it).first().copied());
             // Release 0.1 restarts whatever names no policy. What it deployed is not restarted to change that.
             let as_before = old.is_some_and(|old| {
-                old.options().restart == RestartPolicy::Always && adoption::same_command(draft, old)
+                old.options().restart == RestartPolicy::Always
+                    && !old.options().setup().plain
+                    && adoption::same_command(draft, old)
             });
             self.keep_behaviour(draft, old);
             let Some(options) = draft.engine.options_mut() else { continue };

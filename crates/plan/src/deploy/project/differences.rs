@@ -1,7 +1,7 @@
 //! The notes and warnings of a plan on where a project's containers will not behave as under Docker Compose. Pure.
 
 use flocker_manifest::{Deployment, RouteDraft, ServiceDraft, route};
-use flocker_model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy, extended_socket};
+use flocker_model::{ContainerSpec, NetworkMode, ProjectSpec, extended_socket};
 
 use super::groups::has_volume;
 use crate::model::Decode as _;
@@ -25,14 +25,6 @@ const DIFFERENCES: [(Applies, &str); 7] = [
                 && extended_socket(container).is_none()
         },
         "the Docker socket is the real one, and shows only its node's containers; a reverse proxy needs 'x-flocker: {docker-socket: cluster}'",
-    ),
-    (
-        |draft, container| {
-            container.options.restart == RestartPolicy::Unset
-                && !container.options.job
-                && !is_replicated(draft)
-        },
-        "restarted after an error, although 'restart' is not set",
     ),
     (
         |draft, _| is_replicated(draft),

@@ -1,7 +1,7 @@
 //! Replaces a project's code together with its data, for a rollback or a restore. The caller stops the project,
 //! replaces the data and then commits the definitions, so that neither release runs on the other's data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flocker_agent::context::barrier::catch_up;
@@ -11,11 +11,12 @@ use flocker_agent::context::{Context, edits};
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode, Progress};
 use flocker_base::{Name, ServiceId};
-use flocker_gossip::map::MapView;
-use flocker_gossip::model::{ProjectSpec, RouteSpec, SecretSpec, ServiceSpec};
+use flocker_gossip::map::{Edit, MapView};
+use flocker_gossip::model::{ProjectSpec, RouteSpec, SecretSpec, ServiceProgress, ServiceSpec};
 use flocker_manifest::route::rules::is_extended;
 use flocker_plan::deploy::project::history::History;
 use flocker_protocol::releases::Rollback;
+use flocker_records::lifecycle::{Phase, phase, revision};
 use flocker_records::view::is_from_file;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_releases_core::definitions::{Definitions, Secret, Service};
@@ -40,6 +41,8 @@ pub struct Restored {
     pub secrets: Vec<SecretSpec>,
     /// The members that start last.
     pub late: Vec<ServiceId>,
+    /// The tasks that had ended, and do not run again.
+    pub exit_codes: BTreeMap<ServiceId, i32>,
 }
 
 impl Restored {
@@ -63,6 +66,22 @@ impl Restored {
         }
         draft.redefined = wanted.services.keys().cloned().collect();
         draft
+    }
+
+    /// The records that keep those tasks from starting, unless the map has their ends already.
+    fn exits(&self, view: &MapView, wanted: &Definitions) -> Vec<Edit> {
+        let record = |spec: &ServiceSpec| {
+            let code = *self.exit_codes.get(&spec.id)?;
+            let revision = revision(spec);
+            let record = ServiceProgress {
+                started: Some(revision),
+                exited: Some((revision, code)),
+                ..ServiceProgress::new(spec.id)
+            };
+            let is_known = matches!(phase(view, spec), Phase::Exited(_));
+            (!is_known).then(|| Edit::PutProgress(Box::new(record)))
+        };
+        wanted.specs().filter_map(record).collect()
     }
 }
 
@@ -268,6 +287,10 @@ pub async fn restore(
     }));
     draft.wanted.complete(&view);
     warnings.extend(draft.review_routes(&view).warnings);
+    let exits = restored.exits(&view, &draft.wanted);
+    if !exits.is_empty() {
+        cx.map.edit(exits).map_err(|error| of_map(&error))?;
+    }
     warnings.extend(Box::pin(commit(cx, op, draft, &restored.late)).await?);
     Ok(warnings)
 }

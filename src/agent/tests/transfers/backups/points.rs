@@ -329,6 +329,35 @@ async fn the_earlier_migration_runs_again_before_its_application_starts() {
 }
 
 #[tokio::test]
+async fn a_restore_runs_no_task_again() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    cluster
+        .up(&with(
+            "  seed: {image: app, command: [seed], depends_on: [db]}\n  \
+             import: {image: app, command: [import], restart: 'no'}",
+        ))
+        .await;
+    let ends = [("seed", 0, ServiceState::Completed), ("import", 1, ServiceState::Failed)];
+    for (task, code, state) in ends {
+        let (node, instance) = cluster.running(task).await;
+        node.engine.exit(instance.service, code);
+        cluster.until_state(task, state).await;
+    }
+    back_up(&cluster, project()).await;
+    for is_removed in [false, true] {
+        if is_removed {
+            remove_project(&cluster).await;
+        }
+        restore(&cluster, &replace()).await.unwrap();
+        cluster.running("web").await;
+        for (task, _, state) in ends {
+            cluster.until_state(task, state).await;
+            assert!(cluster.instances(task).await.is_empty(), "{task}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_backup_leaves_an_interrupted_restore_to_be_resumed() {
     let cluster = TestCluster::without_controllers(1).await;
     let cx = &cluster.nodes[0].cx;

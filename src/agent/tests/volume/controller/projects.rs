@@ -177,7 +177,7 @@ async fn deployed_files_are_checked_and_copied_between_nodes() {
 #[tokio::test]
 async fn a_service_in_anothers_network_runs_beside_it_and_restarts_with_it() {
     let cluster = TestCluster::with_containers(3).await;
-    cluster.up("x-flocker: {placement: spread}\nservices: {vpn: {image: v}, app: {image: a, network_mode: 'service:vpn'}}").await;
+    cluster.up("x-flocker: {placement: spread}\nservices: {vpn: {image: v, restart: always}, app: {image: a, network_mode: 'service:vpn'}}").await;
     let ((node, app), (other, vpn)) = (cluster.running("app").await, cluster.running("vpn").await);
     assert_eq!((node.cx.me, app.volume), (other.cx.me, vpn.volume));
     node.engine.crash(vpn.service);

@@ -122,7 +122,7 @@ const OF_0_5: [Change; 6] = [
     },
 ];
 
-const OF_0_6: [Change; 17] = [
+const OF_0_6: [Change; 18] = [
     Change {
         name: "storage-driver",
         advice: "These nodes can run no container until Docker uses overlay2 there. \
@@ -141,6 +141,12 @@ const OF_0_6: [Change; 17] = [
             let found = facts.containers.iter().filter(|one| one.get("docker.Binds").is_some());
             found.map(|container| container.name.clone()).collect()
         },
+    },
+    Change {
+        name: "tasks",
+        advice: "These services have no restart policy. They will not be restarted after an error, nor, \
+            unless they are servers, after a failover or a reboot. Give each worker 'restart: always'.",
+        affects: |facts| facts.effects.tasks.clone(),
     },
     Change {
         name: "history",

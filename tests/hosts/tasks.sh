@@ -1,0 +1,44 @@
+#!/bin/bash
+# A script without a restart policy runs once, and a dependant that is slow to stop delays no other project.
+# Needs: --images busybox
+# shellcheck source=tests/hosts/prelude.bash
+. "$(dirname "$0")/prelude.bash"
+
+# deploy NAME GRACE [SERVICE]: a project whose application uses all of its grace period.
+deploy() {
+  flocker deploy - --project-name "$1" <<YAML
+x-base: &base
+  image: busybox:debian
+  stop_grace_period: 200ms
+  deploy: {placement: {constraints: [node.hostname == host-1]}}
+services:
+  $1-db: {<<: *base, command: [sleep, '9999'], volumes: ['$1-data:/data']}
+  $1-app: {<<: *base, command: [sleep, '9999'], stop_grace_period: $2, volumes: ['$1-cache:/cache'], depends_on: [$1-db]}
+  ${3:-}
+volumes: {$1-data: , $1-cache: }
+YAML
+}
+container() { on 1 docker ps --quiet --filter "label=com.docker.compose.service=$1" | tail -n 1; }
+in_state() { flocker service ls --json | jq -e --arg name "$1" --arg state "$2" 'any(.services[]; .name == $name and .state == $state)'; }
+is_replaced() { in_state "$1" running && ! on 1 docker ps --quiet | grep -qx "$2"; }
+is_restarting() { on 1 flocker events | grep -q "restarting service $1"; }
+rows() { flocker exec -p chat -T chat-db grep -c payment /data/rows </dev/null; }
+has_rows() { [ "$(rows)" = "$1" ]; }
+
+setup deploy batch 100s
+setup deploy chat 200ms "import: {<<: *base, command: [sh, -c, 'echo payment >>/data/rows; exit 1'], volumes: ['chat-data:/data']}"
+for service in batch-app chat-app; do setup soon 60 in_state "$service" running; done
+check "the script has failed" soon 30 in_state import failed
+equal "it has run once" 1 "$(rows)"
+
+slow=$(container batch-app) quick=$(container chat-app)
+for project in batch chat; do setup flocker snapshot create "$project-data" --name earlier; done
+setup flocker snapshot rollback batch-data earlier --yes
+setup soon 30 is_restarting batch-app
+setup flocker snapshot rollback chat-data earlier --yes
+check "the other project's application restarts" soon 40 is_replaced chat-app "$quick"
+check "while the slow one is still stopping" on 1 docker kill "$slow"
+equal "the rollback has not run the script" 1 "$(rows)"
+
+flocker service restart import
+check "a restart does" soon 30 has_rows 2
