@@ -1,4 +1,4 @@
-//! A service without a health check gets connections after a move when it does what it did before.
+//! A service without a health check gets connections after a move once it serves, and sees only its clients' requests.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -38,13 +38,17 @@ async fn check(fleet: &mut Fleet) -> Result<()> {
     let project = Project::copy_of(fleet, &fixture("slow-starter")).await?;
     project.deploy().await?;
     eventually("it has loaded", || ask(3000, "query")).await?;
+    project.exec("forge", "rm /site/access.log").await?;
     let is_done = AtomicBool::new(false);
     let load = async |port, program| {
+        let mut sent = Vec::new();
         while !is_done.load(Relaxed) {
-            ask(port, program).await?;
+            let target = format!("{program}?{}", sent.len());
+            ask(port, &target).await?;
+            sent.push(format!("GET /cgi-bin/{target}"));
             sleep(Duration::from_millis(100)).await;
         }
-        Ok(())
+        anyhow::Ok(sent)
     };
     let moves = async {
         let before = visit(&project, "first").await?;
@@ -56,7 +60,13 @@ async fn check(fleet: &mut Fleet) -> Result<()> {
         is_done.store(true, Relaxed);
         Ok(())
     };
-    tokio::try_join!(load(3000, "query"), load(222, "relay"), moves)?;
+    let (queries, relays, ()) = tokio::try_join!(load(3000, "query"), load(222, "relay"), moves)?;
+    let mut sent = [queries, relays].concat();
+    let log = project.exec("forge", "cat /site/access.log").await?;
+    let mut received: Vec<_> = log.lines().collect();
+    sent.sort_unstable();
+    received.sort_unstable();
+    ensure!(received == sent, "the clients sent {sent:?}, and the server received {received:?}");
 
     let ps = ["compose", "ps", "--no-trunc", "--format", "{{.Command}}", "forge"];
     let command = project.flocker(&ps).await?;
@@ -82,7 +92,7 @@ services:
   late:
     image: busybox:debian
     command: [sh, -c, 'httpd -p 80 -h /data; sleep 8; [ ! -e /data/stuck ] || sleep 600; exec httpd -f -p 81 -h /data']
-    expose: [80]
+    expose: [80, 81]
     stop_grace_period: 200ms
     volumes: ['data:/data']
 volumes: {data: }
@@ -121,4 +131,62 @@ async fn check_late_port(fleet: &mut Fleet) -> Result<()> {
     ensure!(said.contains("port 81 of ") && said.contains("did not become ready"), "{said}");
     ensure!(project.host_of("late").await? == from, "the service has not stayed on the target");
     fleet.mesh.judge_logs()
+}
+
+/// A webhook, and a port that is picked at random and has no clients.
+const FLOWS: &str = "
+services:
+  flows:
+    image: busybox:debian
+    command: [sh, -c, 'touch /site/loaded; httpd -p $$((10000 + 0x$$(cut -c 1-3 /proc/sys/kernel/random/uuid))) -h /site; exec httpd -f -p 80 -h /site']
+    ports: ['3000:80']
+    stop_grace_period: 200ms
+    volumes: ['./site:/site']
+";
+
+/// It changes its data and answers 503 for longer than an update is monitored, and then fails.
+const CONVERTING: &str = "
+services:
+  flows:
+    command: [sh, -c, 'rm /site/loaded; echo half >/site/page; httpd -p 80 -h /site; sleep 8; exit 1']
+";
+
+#[test]
+fn a_restart_and_a_move_call_no_webhook_and_wait_for_no_unused_port() {
+    fleet::run(&HOSTS, &["busybox"], async |fleet| Box::pin(check_webhook(fleet)).await)
+        .expect("it holds");
+}
+
+async fn check_webhook(fleet: &mut Fleet) -> Result<()> {
+    fleet.load(&["busybox"])?;
+    let project = Project::copy_of(fleet, &fixture("slow-starter")).await?;
+    project.write("compose.yaml", FLOWS)?;
+    project.deploy().await?;
+    for _ in 0..2 {
+        ask(3000, "query").await?;
+    }
+    project.restart("flows").await?;
+    for _ in 0..2 {
+        project.move_on("flows").await?;
+    }
+    project.expect("flows", "cat /site/access.log", &"GET /cgi-bin/query\n".repeat(2)).await?;
+    check_conversion(&project).await?;
+    fleet.mesh.judge_logs()
+}
+
+/// A version that has only ever answered 503 has not been ready, so the previous one does not start on its data.
+async fn check_conversion(project: &Project) -> Result<()> {
+    project.write("compose.override.yaml", CONVERTING)?;
+    let client = async {
+        loop {
+            drop(ask(3000, "query").await);
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let said = tokio::select! {
+        outcome = project.deploy() => format!("{outcome:?}"),
+        never = client => never,
+    };
+    ensure!(said.contains("is paused") && said.contains("half converted"), "{said}");
+    Ok(())
 }

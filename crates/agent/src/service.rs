@@ -38,7 +38,6 @@ pub fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
         mirrors::spawn,
         progress::spawn,
         saving::spawn,
-        startup::spawn,
         stateless::controller::spawn,
         turns::spawn,
         updates::spawn,

@@ -6,6 +6,7 @@ pub(crate) mod encryption;
 pub(crate) mod forwarding;
 pub(crate) mod ftp;
 pub(crate) mod http_headers;
+pub(crate) mod http_start;
 pub(crate) mod imap;
 pub(crate) mod line;
 pub(crate) mod mysql;

@@ -10,7 +10,6 @@ use arc_swap::ArcSwap;
 use flocker_base::log_limit::LogLimit;
 use flocker_base::sync::locked;
 use flocker_base::{Clock, ServiceId, StoreId};
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -33,7 +32,6 @@ use crate::service::continuity::Continuity;
 use crate::service::gate::core::Limits;
 use crate::service::gate::{Gate, Probe};
 use crate::service::held_ports::HeldPorts;
-use crate::service::requests::RequestLine;
 use crate::service::stats::{Counts, RouteStats};
 use crate::upstream::dial::Dial;
 use crate::upstream::pool::{Pool, PoolContext, Route, Target};
@@ -59,8 +57,6 @@ pub(crate) struct Shared {
     pub(crate) continuity: Continuity,
     pub(crate) passwords: Passwords,
     pub(crate) held_ports: Arc<HeldPorts>,
-    /// A service has answered a request for the second time.
-    pub(crate) answered: Notify,
     /// The port of the HTTP listener, once there is one.
     pub(crate) http_port: OnceLock<u16>,
     /// The port of the TLS listener, once there is one.
@@ -122,6 +118,7 @@ impl Shared {
             config: Arc::clone(&config),
             dial,
             connector: Default::default(),
+            loading: Arc::default(),
             clock,
             files: FdBudget::of_this_process(),
             tasks: TaskTracker::new(),
@@ -141,7 +138,6 @@ impl Shared {
             default_routes: ArcSwap::default(),
             publishers: ArcSwap::default(),
             held_ports: Arc::default(),
-            answered: Notify::new(),
             acme_hosts: ArcSwap::default(),
             outage_pages: ArcSwap::default(),
             distant: ArcSwap::default(),
@@ -198,19 +194,6 @@ impl Shared {
             .find(applies)
             .copied()
             .filter(|route| !self.is_restricted(route.service))
-    }
-
-    /// Samples the response to a request.
-    pub(crate) fn note_response(
-        &self,
-        service: &Service,
-        port: Option<u16>,
-        status: u16,
-        line: impl FnOnce() -> RequestLine,
-    ) {
-        if service.answered.note(port, status, line) {
-            self.answered.notify_one();
-        }
     }
 
     pub(crate) fn publisher(&self, service: ServiceId) -> Option<Publisher> {

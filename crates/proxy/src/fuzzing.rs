@@ -4,6 +4,7 @@
 use flocker_base::StoreId;
 
 use crate::codec::http_headers::Origin;
+use crate::codec::http_start;
 use crate::codec::smtp::{command, content};
 use crate::codec::{imap, postgres};
 use crate::config::ForwardedPolicy;
@@ -18,6 +19,10 @@ pub fn http(bytes: &[u8]) {
     equivalence::request(bytes, &Origin::Peer(StoreId::from_bytes([1; 16])));
     equivalence::response(bytes);
     crate::http::grpc_stream::read_any(bytes);
+    assert!(http_start::Kind::of(bytes).is_none_or(|(_, length)| length <= bytes.len()));
+    if let Some(http_start::Reply::Continue(length)) = http_start::Reply::of(bytes) {
+        assert!(length <= bytes.len());
+    }
 }
 
 /// What [`http()`] begins with.

@@ -31,7 +31,8 @@
 //!
 //! Invariants:
 //! - A request is written to an upstream at most once, unless nothing of it was written or an
-//!   authenticated peer says that it acted on nothing of it (I7).
+//!   authenticated peer says that it acted on nothing of it (I7). The one exception is a 503 from a
+//!   server that is still loading, where HTTP allows a repetition.
 //! - A held request ends in exactly one outcome: admitted, refused with an honest text, or
 //!   abandoned by its client. The gate's bounds in number, bytes and time are never exceeded.
 //! - A request counts as in flight until its response body has been handed over whole.
@@ -76,7 +77,6 @@ cfg_if::cfg_if! {
         pub use routing::http_route::{ForwardAuth, HttpRoute, Maintenance, Page, Redirect};
         pub use routing::table::{AcmeHost, Callers, DefaultRoute, Place, Publisher, RouteTable};
         pub use service::activity::{ConnectionKind, ConnectionStatus, Obstacle, Work};
-        pub use service::answered::Answered;
         pub use service::barrier::Returning;
         pub use service::continuity::{History, SessionPolicy};
         pub use service::held_ports::PortHold;
@@ -85,6 +85,7 @@ cfg_if::cfg_if! {
         pub use service::{Drained, ServiceStats, Unfinished};
         pub use udp::{MAX_UDP_FLOWS, UdpFlows, UdpRouter};
         pub use upstream::dial::Dial;
+        pub use upstream::loading::LoadingWatch;
         pub use upstream::source::{Admission, BackendNetwork};
     }
 }

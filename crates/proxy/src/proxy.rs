@@ -22,7 +22,6 @@ use crate::protocol::session::monitor::{DRAIN_INTERVAL, Monitor, WAIT_INTERVAL};
 use crate::routing::http_route::HttpRoute;
 use crate::routing::table::{AcmeHost, DefaultRoute, Place, Publisher, RouteTable, pattern_key};
 use crate::service::activity::{ConnectionStatus, Work};
-use crate::service::answered::Answered;
 use crate::service::barrier::Returning;
 use crate::service::continuity::{History, SessionPolicy};
 use crate::service::drain::Terms;
@@ -32,6 +31,7 @@ use crate::service::stats::RouteStats;
 use crate::service::{Drained, ServiceStats, Unfinished};
 use crate::udp::{self, UdpFlows};
 use crate::upstream::dial::Dial;
+use crate::upstream::loading::LoadingWatch;
 use crate::upstream::source::{Admission, BackendNetwork};
 
 /// The proxy. Clones are handles to the same one.
@@ -230,20 +230,16 @@ impl Proxy {
         self.shared.held_ports.hold(address)
     }
 
-    /// A sample of the HTTP requests that a service has answered with success more than once, the most frequent first.
+    /// For the next `limit`, holds the HTTP requests to this port of a local instance while it answers 503, and
+    /// sends one again where that is safe. The others wait for an answer to it no longer than `patience`.
     #[must_use]
-    pub fn answered(&self, service: ServiceId) -> Vec<Answered> {
-        self.shared.service(service).map(|it| it.answered.repeated()).unwrap_or_default()
-    }
-
-    /// Waits until [`Proxy::answered`] has grown for some service. It is for one caller. Cancel safe.
-    pub async fn answered_changed(&self) {
-        self.shared.answered.notified().await;
-    }
-
-    /// Begins a new sample for [`Proxy::answered`].
-    pub fn reset_answered(&self, service: ServiceId) {
-        self.shared.service(service).inspect(|it| it.answered.reset());
+    pub fn watch_loading(
+        &self,
+        address: SocketAddr,
+        patience: Duration,
+        limit: Duration,
+    ) -> LoadingWatch {
+        self.shared.context.loading.watch(address, patience, limit)
     }
 
     /// Waits until no request of the service is in flight and its tunnels have ended, each between two parts of its

@@ -17,7 +17,6 @@ use self::gate::Gate;
 use crate::routing::table::Place;
 
 pub(crate) mod activity;
-pub(crate) mod answered;
 pub(crate) mod balancer;
 pub(crate) mod barrier;
 pub(crate) mod continuity;
@@ -105,7 +104,6 @@ pub(crate) struct Service {
     pub(crate) smtp: Mutex<SmtpOffer>,
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) activities: activity::Activities,
-    pub(crate) answered: answered::Sampler,
     barrier: ArcSwapOption<barrier::Barrier>,
     /// Whether it runs in several places at a time.
     shared: AtomicBool,
@@ -183,7 +181,6 @@ impl Service {
             smtp: Mutex::default(),
             sessions: Arc::default(),
             activities: activity::Activities::default(),
-            answered: answered::Sampler::default(),
             barrier: ArcSwapOption::empty(),
             shared: AtomicBool::new(false),
             exposed: ArcSwap::default(),

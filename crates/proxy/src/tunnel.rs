@@ -85,6 +85,8 @@ pub(crate) async fn run_plain(
     // Only `run` can hold an encrypted database connection in a drain.
     tunnel.note_early(&early);
     let is_encrypted = tunnel.slot.activity.encrypted.protocol().is_some();
+    let io = tunnel.io.unwatched(&early);
+    let tunnel = Tunnel { io, ..tunnel };
     match tunnel {
         Tunnel {
             io: UpstreamIo::Backend(mut backend),

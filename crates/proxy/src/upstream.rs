@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod dial;
+pub(crate) mod loading;
 pub(crate) mod pool;
 pub(crate) mod replay;
 pub(crate) mod request_body;

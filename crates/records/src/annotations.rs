@@ -116,7 +116,8 @@ annotations! {
     SHARED_STORAGE: "shared-storage/" (ServiceId, StoreId) => String, JSON, IGNORED;
     SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
     STARTUP: "startup/" ServiceId => startup::Startup, JSON, "it is learnt again";
-    STARTUP_REQUESTS: "startup-requests/" ServiceId => Vec<startup::Request>, JSON, "they are learnt again";
+    /// The paths that release 0.5 has stored of clients' requests. They are only ever removed.
+    STARTUP_REQUESTS: "startup-requests/" ServiceId => Vec<u8>, BYTES, IGNORED;
     /// The identity of the Docker daemon that a project was taken over from.
     TAKEN_OVER: "taken-over/" Name => String, TEXT, "Docker Compose's return is not reported";
     /// How often that node was asked to start the service.

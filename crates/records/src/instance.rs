@@ -86,7 +86,7 @@ pub struct Unready {
 pub enum Event {
     Ready,
     Unready(Unready),
-    /// It is frozen, or being moved, so probes show nothing.
+    /// It is frozen, being moved or still loading, so probes show nothing.
     Suspended,
 }
 

@@ -266,7 +266,7 @@ pub fn takes_requests(view: &MapView, service: &ServiceSpec) -> bool {
     seen_open.unwrap_or_else(|| container.port.is_some_and(|port| port != 0))
         || service.health_path.is_some()
         || service.options().ensemble().is_some()
-        || !Startup::of(view, service.id).ports.is_empty()
+        || Startup::of(view, service.id).has_other_ports()
         || is_public(view, service)
 }
 

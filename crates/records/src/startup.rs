@@ -1,5 +1,4 @@
-//! What a service does once it has started, as learnt from its instances. The next one is ready when it does the
-//! same. Pure.
+//! The ports that a service's next instance is to open, and how long that takes, as learnt from its instances. Pure.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -12,11 +11,10 @@ use flocker_model::ServiceSpec;
 use flocker_plan::model::Decode as _;
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::{STARTUP, STARTUP_REQUESTS};
+use crate::annotations::STARTUP;
+use crate::view::networks_of;
 
 const MAX_PORTS: usize = 32;
-const MAX_REQUESTS: usize = 8;
-const MAX_REQUESTS_PER_PORT: usize = 4;
 /// The kernel picks from these for a server that asks for any port, so the next instance has others.
 const EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 /// A shorter start is not worth a write to the map.
@@ -29,24 +27,24 @@ const PORT_WAIT: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(6
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Startup {
-    /// The TCP ports that it opens beside its main one.
+    /// The TCP ports beside its main one that are waited for: it opens them, and they have had clients or its file
+    /// names them.
     pub ports: BTreeSet<u16>,
+    /// Whether it opens any port beside its main one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    listens: bool,
     /// How long its last start took, until it served on all ports.
     ready_ms: Option<u64>,
-}
-
-/// A request that it has answered with success.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
-    /// `None` stands for its main port.
-    pub port: Option<u16>,
-    pub is_get: bool,
-    pub path: String,
 }
 
 impl Startup {
     pub fn of(view: &MapView, service: ServiceId) -> Self {
         STARTUP.readable(view, &service).unwrap_or_default()
+    }
+
+    /// Whether it opens a port beside its main one, with or without clients.
+    pub fn has_other_ports(&self) -> bool {
+        self.listens || !self.ports.is_empty()
     }
 
     pub fn time(&self) -> Option<Duration> {
@@ -74,51 +72,39 @@ impl Startup {
         }
     }
 
-    /// A young instance may have yet to open some ports, so it only adds to them.
-    pub fn learn_ports(&mut self, open: &BTreeSet<u16>, declared: &[u16], is_young: bool) {
-        let is_fixed = |port: &&u16| !EPHEMERAL.contains(port) || declared.contains(port);
-        self.ports.retain(|_| is_young);
-        self.ports.extend(open.iter().filter(is_fixed));
+    /// Takes in the ports that an instance has `open`, and those that it has `used` for clients. A young instance may
+    /// have yet to open some, so it only adds to them.
+    pub fn learn_ports(
+        &mut self,
+        open: &BTreeSet<u16>,
+        used: &BTreeSet<u16>,
+        named: &BTreeSet<u16>,
+        is_young: bool,
+    ) {
+        let is_fixed = |port: &u16| !EPHEMERAL.contains(port) || named.contains(port);
+        let is_needed = |port: &u16| used.contains(port) || named.contains(port);
+        self.listens = (self.listens && is_young) || open.iter().any(is_fixed);
+        self.ports.retain(|port| is_young || open.contains(port));
+        self.ports.extend(open.iter().copied().filter(is_fixed).filter(is_needed));
         self.ports = self.ports.iter().copied().take(MAX_PORTS).collect();
     }
 }
 
-impl Request {
-    /// The request by which an instance is probed. It never repeats a method that is not safe.
-    pub fn probe(&self, host: &str) -> Option<String> {
-        let (method, path) = (if self.is_get { "GET" } else { "OPTIONS" }, &self.path);
-        let is_path = path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
-        is_path.then(|| {
-            format!(
-                "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: flocker-readiness\r\n\
-                 Connection: close\r\n\r\n"
-            )
-        })
-    }
+/// The container's ports that its file has under `expose` or `ports`.
+pub fn named_ports(view: &MapView, service: &ServiceSpec) -> BTreeSet<u16> {
+    let networks = networks_of(view);
+    let own = networks.published().filter(|(_, of, _)| of.id == service.id);
+    let mut named: BTreeSet<u16> = own.flat_map(|(.., published)| published.targets()).collect();
+    named.extend(service.engine.container().iter().flat_map(|container| &container.ports));
+    named
 }
 
 /// Whether a 503 just after its start counts as loading. A health path says so itself, and a member may
 /// answer 503 because of its role.
-pub fn is_probed(service: &ServiceSpec) -> bool {
+pub fn may_be_loading(service: &ServiceSpec) -> bool {
     service.engine.container().is_some()
         && service.health_path.is_none()
         && service.options().ensemble().is_none()
-}
-
-pub fn requests(view: &MapView, service: ServiceId) -> Vec<Request> {
-    STARTUP_REQUESTS.readable(view, &service).unwrap_or_default()
-}
-
-/// Adds a request if it is new, and there is room.
-pub fn add_request(known: &mut Vec<Request>, new: Request) {
-    let same_port = known.iter().filter(|own| own.port == new.port).count();
-    if known.len() < MAX_REQUESTS
-        && same_port < MAX_REQUESTS_PER_PORT
-        && !known.contains(&new)
-        && new.probe("").is_some()
-    {
-        known.push(new);
-    }
 }
 
 #[cfg(test)]
@@ -126,13 +112,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_forgotten_only_by_an_instance_that_has_had_its_time() {
-        let mut known = Startup::default();
-        known.learn_ports(&[22, 3000, 41_234, 50_000].into(), &[50_000], true);
-        known.learn_ports(&[22].into(), &[], true);
+    fn only_a_port_that_had_clients_or_is_named_is_waited_for() {
+        let (mut known, none) = (Startup::default(), BTreeSet::new());
+        let open = BTreeSet::from([22, 3000, 12_345, 41_234, 50_000]);
+        known.learn_ports(&open, &none, &none, true);
+        assert!(known.ports.is_empty() && known.has_other_ports());
+        known.learn_ports(&open, &[3000, 41_234].into(), &[22, 443, 50_000].into(), true);
         assert_eq!(known.ports, [22, 3000, 50_000].into());
-        known.learn_ports(&[22].into(), &[], false);
+    }
+
+    #[test]
+    fn a_port_is_forgotten_only_by_an_instance_that_has_had_its_time_to_open_it() {
+        let (mut known, none) = (Startup::default(), BTreeSet::new());
+        known.learn_ports(&[22, 3000].into(), &[22, 3000].into(), &none, true);
+        known.learn_ports(&[22].into(), &none, &none, true);
+        assert_eq!(known.ports, [22, 3000].into());
+        known.learn_ports(&[22].into(), &none, &none, false);
         assert_eq!(known.ports, [22].into());
+        known.learn_ports(&none, &none, &none, false);
+        assert!(!known.has_other_ports());
     }
 
     #[test]
@@ -144,17 +142,5 @@ mod tests {
             known.learn_time(Duration::from_millis(took));
             assert_eq!(known.ready_ms, expected, "{took}");
         }
-    }
-
-    #[test]
-    fn a_probe_has_a_safe_method_and_one_request_line() {
-        let request = |is_get, path: &str| Request { port: None, is_get, path: path.to_owned() };
-        assert!(request(true, "/a").probe("h").unwrap().starts_with("GET /a HTTP/1.1\r\n"));
-        assert!(request(false, "/a").probe("h").unwrap().starts_with("OPTIONS /a HTTP/1.1\r\n"));
-        let mut known = Vec::new();
-        for path in ["/a HTTP/1.1\r\n\r\nPOST /b", "*", "/1", "/1", "/2", "/3", "/4", "/5"] {
-            add_request(&mut known, request(true, path));
-        }
-        assert_eq!(known, ["/1", "/2", "/3", "/4"].map(|path| request(true, path)));
     }
 }

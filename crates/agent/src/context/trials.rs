@@ -125,12 +125,14 @@ pub fn admission(cx: &Arc<Context>) -> Arc<dyn Admission> {
     Arc::new(FirstClients(Arc::downgrade(cx)))
 }
 
+/// It also notes which ports have clients.
 struct FirstClients(Weak<Context>);
 
 #[async_trait]
 impl Admission for FirstClients {
     async fn admit(&self, backend: SocketAddr) {
         if let Some(cx) = self.0.upgrade() {
+            cx.network.note_client(backend);
             admit(&cx, backend).await;
         }
     }

@@ -50,6 +50,9 @@ pub(super) fn state(cx: &Context, container: &mut Container) -> State {
 /// once the service may have clients.
 pub(super) fn local(cx: &Context, at: SocketAddrV4) -> Option<Probe> {
     let (mut probe, service, is_main_port) = inspect(cx, at)?;
+    if probe.is_open {
+        cx.network.note_client(at.into());
+    }
     let is_direct =
         cx.network.directory.borrow().services.get(&service).is_some_and(|it| it.is_direct);
     let is_proxied =

@@ -26,6 +26,7 @@ pub mod carrier;
 pub mod transfer;
 
 use crate::context::Context;
+use crate::context::capabilities::{self, Capability};
 use crate::service::stateless::{self, handover};
 
 /// Nothing announces what containers write.
@@ -230,9 +231,10 @@ pub fn publish(cx: &Context, found: &BTreeMap<String, String>) {
     let is_gone = |id: &ServiceId| view.service(id).is_none();
     changes.extend(UNHEALTHY.keys(&view).filter(is_gone).map(|id| UNHEALTHY.remove(&id)));
     changes.extend(STARTUP.keys(&view).filter(is_gone).map(|id| STARTUP.remove(&id)));
-    changes.extend(
-        STARTUP_REQUESTS.keys(&view).filter(is_gone).map(|id| STARTUP_REQUESTS.remove(&id)),
-    );
+    // A node of 0.5 would store them again.
+    let is_unused = |_: &ServiceId| capabilities::require(cx, Capability::Keeping).is_ok();
+    let paths = STARTUP_REQUESTS.keys(&view).filter(is_unused);
+    changes.extend(paths.map(|id| STARTUP_REQUESTS.remove(&id)));
     let rewound = REWIND.keys(&view).filter(|volume| view.is_volume_deleted(volume));
     changes.extend(rewound.map(|volume| REWIND.remove(&volume)));
     let purged = TRASHED_FROM.keys(&view).filter(|volume| view.is_volume_deleted(volume));

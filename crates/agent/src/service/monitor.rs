@@ -69,7 +69,9 @@ async fn run(cx: Arc<Context>, instance: Instance) {
 async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
     let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
     let mut life = Life::new(cx.now(), cx.engine.has_been_ready(instance.service));
-    let (mut passes, mut is_loaded) = (cx.local_changes(), false);
+    let mut passes = cx.local_changes();
+    let mut has_listened = false;
+    let mut was_loading = false;
     let mut observer = Observer::new(&cx, id, &instance);
     loop {
         passes.mark_seen();
@@ -94,12 +96,20 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
             let Some(event) = probe(&cx, &instance, &terms, life).await else { return };
             let listens =
                 matches!(event, Event::Ready | Event::Unready(Unready { listens: true, .. }));
-            if listens && !std::mem::replace(&mut is_loaded, true) {
+            if listens && !std::mem::replace(&mut has_listened, true) {
                 start.until_usable(instance.address.port()).await;
             }
             if is_suspended(&cx, &instance) { Event::Suspended } else { event }
         };
-        for command in life.step(cx.now(), &terms, event.clone()) {
+        // A new version may be converting its data while it answers 503. Until that ends, it has proven nothing.
+        let is_on_trial =
+            event == Event::Ready && life.condition.is_healthy() && terms.monitor.is_some();
+        let is_loading = is_on_trial && start.is_loading();
+        if is_on_trial && std::mem::replace(&mut was_loading, is_loading) != is_loading {
+            trials::note(&cx, &service.spec, |trial| trial.was_ready = !is_loading);
+        }
+        let judged = if is_loading { Event::Suspended } else { event.clone() };
+        for command in life.step(cx.now(), &terms, judged) {
             execute(&cx, &service.spec, &instance, command);
         }
         if life.condition.is_routable {

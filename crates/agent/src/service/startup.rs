@@ -1,43 +1,34 @@
-//! Learns what a service does once it has started, and holds the connections to a new instance until it does the same.
+//! Learns which ports of a service are in use, and holds the connections to a new instance until it serves on them.
+//! It sends the instance nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, ServiceId, VolumeId};
+use flocker_base::{ServiceId, VolumeId};
 use flocker_engine::Instance;
-use flocker_gossip::map::Annotation;
 use flocker_gossip::model::ServiceSpec;
-use flocker_proxy::{Answered, PortHold, ProxyConfig};
-use flocker_records::annotations::{STARTUP, STARTUP_REQUESTS};
-use flocker_records::instance::limits::LOADING_HOLD;
-use flocker_records::startup::{self, Request, Startup};
+use flocker_proxy::{LoadingWatch, PortHold, ProxyConfig};
+use flocker_records::annotations::STARTUP;
+use flocker_records::instance::limits::{LOADING_ANSWER, LOADING_HOLD};
+use flocker_records::startup::{self, Startup};
 use flocker_tasks::spawn_blocking;
-use flocker_tasks::supervisor::Supervisor;
 use futures_util::future::join_all;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::network::probes::listening_ports;
+use crate::state::changes::Changes;
 
-/// A server that is loading says so at once. Held requests wait for a slower answer no longer than this.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The shortest and the longest pause between two looks at an instance that is starting.
 const PAUSES: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// An instance may open further ports for this long.
 const YOUTH: Duration = Duration::from_secs(120);
 /// How often the ports of a young instance are listed, and those of an older one.
 const PORT_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
-/// How often the proxy begins a new sample of requests, and how long new ones are collected for one write.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
-const SAMPLE_BATCH: Duration = Duration::from_millis(100);
-const UNAVAILABLE: &[u8] = b"503";
-const NOT_FOUND: &[u8] = b"404";
 
 /// How long a service has last taken to start, on any node. Nothing waits for the start of a job.
 pub fn start_time(cx: &Context, service: &ServiceSpec) -> Option<Duration> {
@@ -82,6 +73,19 @@ pub(super) struct Start<'a> {
     is_new: bool,
     /// Cancelled once it gets connections.
     pub(super) routable: CancellationToken,
+    /// One for each port that it has opened.
+    loading: Mutex<Vec<LoadingWatch>>,
+}
+
+impl Drop for Start<'_> {
+    fn drop(&mut self) {
+        let ip = self.instance.address.ip();
+        self.cx.network.used_ports.send_if_modified(|used| {
+            used.retain(|at| at.ip() != ip);
+            // No other instance has to look again.
+            false
+        });
+    }
 }
 
 /// Connections to one port of an instance wait until this is dropped, in the proxy and in the container network.
@@ -105,7 +109,14 @@ impl<'a> Start<'a> {
     pub(super) fn new(cx: &'a Context, instance: &'a Instance) -> Self {
         let service = instance.one_of.map_or(instance.service, |one_of| one_of.service);
         let is_new = !cx.engine.has_been_ready(instance.service);
-        Self { cx, instance, service, is_new, routable: CancellationToken::new() }
+        Self {
+            cx,
+            instance,
+            service,
+            is_new,
+            routable: CancellationToken::new(),
+            loading: Mutex::default(),
+        }
     }
 
     fn age(&self) -> Duration {
@@ -116,7 +127,7 @@ impl<'a> Start<'a> {
         sleep((self.age() / 100).clamp(PAUSES[0], PAUSES[1])).await;
     }
 
-    /// Holds the ports that earlier instances have opened. The gate holds the main one.
+    /// Holds the ports on which earlier instances have served. The gate holds the main one.
     pub(super) fn hold_ports(&self) -> Vec<AwaitedPort<'_>> {
         let mut ports = Startup::of(&self.cx.map_view(), self.service).ports;
         ports.retain(|port| self.is_new && *port != self.instance.address.port());
@@ -161,7 +172,7 @@ impl<'a> Start<'a> {
     pub(super) async fn until_usable(&self, port: u16) {
         if self.is_new {
             self.until_others_listen(port).await;
-            self.until_loaded(port).await;
+            self.watch_loading(port);
         }
     }
 
@@ -183,139 +194,90 @@ impl<'a> Start<'a> {
         }
     }
 
-    /// Waits while an open port answers 503 to a request that earlier instances have answered with success.
-    async fn until_loaded(&self, port: u16) {
-        let (view, main) = (self.cx.map_view(), self.instance.address.port());
-        if !view.service(&self.service).is_some_and(|it| startup::is_probed(it)) {
-            return;
+    /// Has the proxy hold the requests to a port that has just opened while its server answers 503.
+    fn watch_loading(&self, port: u16) {
+        if self.cx.map_view().service(&self.service).is_some_and(|it| startup::may_be_loading(it)) {
+            let address = SocketAddr::new(self.instance.address.ip(), port);
+            let watch = self.cx.proxy.watch_loading(address, LOADING_ANSWER, LOADING_HOLD);
+            locked(&self.loading).push(watch);
         }
-        let mut requests = startup::requests(&view, self.service);
-        requests.retain(|request| request.port.unwrap_or(main) == port);
-        let address = SocketAddr::new(self.instance.address.ip(), port);
-        let (deadline, mut useless): (BootTime, Vec<Request>) =
-            (self.cx.now() + LOADING_HOLD, Vec::new());
-        while !requests.is_empty() && self.cx.now() < deadline {
-            let statuses = join_all(requests.iter().map(|request| status(address, request))).await;
-            for (request, status) in std::mem::take(&mut requests).into_iter().zip(statuses) {
-                match status.as_ref().map(|digits| &digits[..]) {
-                    Some(UNAVAILABLE) => requests.push(request),
-                    Some(NOT_FOUND) if request.is_get => useless.push(request),
-                    _ => {}
-                }
-            }
-            if !requests.is_empty() {
-                self.pause().await;
-            }
-        }
-        // Neither a path that is gone nor a 503 that lasts says anything about the next start.
-        useless.append(&mut requests);
-        if !useless.is_empty() {
-            let view = self.cx.map_view();
-            let mut known = startup::requests(&view, self.service);
-            known.retain(|request| !useless.contains(request));
-            store(self.cx, Vec::from_iter(STARTUP_REQUESTS.update(&view, &self.service, &known)))
-                .await;
-        }
+    }
+
+    /// Whether the last answer on one of its new ports was 503.
+    pub(super) fn is_loading(&self) -> bool {
+        locked(&self.loading).iter().any(LoadingWatch::is_loading)
+    }
+
+    fn used_ports(&self) -> BTreeSet<u16> {
+        let ip = self.instance.address.ip();
+        let own = SocketAddr::new(ip, 0)..=SocketAddr::new(ip, u16::MAX);
+        self.cx.network.used_ports.borrow().range(own).map(SocketAddr::port).collect()
+    }
+
+    fn named_ports(&self) -> BTreeSet<u16> {
+        let view = self.cx.map_view();
+        view.service(&self.service).map(|it| startup::named_ports(&view, it)).unwrap_or_default()
     }
 
     async fn learn_ports(&self) {
         self.routable.cancelled().await;
-        let mut last = None;
+        let mut clients = Changes::of(self.cx.network.used_ports.subscribe());
+        let mut last: Option<(BTreeSet<u16>, BTreeSet<u16>, bool)> = None;
+        // The instance's age at which each of its late ports has opened.
+        let mut opened = BTreeMap::<u16, Duration>::new();
+        let mut was_loading = false;
         loop {
-            let view = self.cx.map_view();
-            let is_young = self.age() < YOUTH.max(Startup::of(&view, self.service).port_wait());
-            let container = view.service(&self.service).and_then(|it| it.engine.container());
-            let declared = container.map(|it| it.ports.clone()).unwrap_or_default();
-            drop(view);
-            let seen: Option<(BTreeSet<u16>, bool)> =
-                listening_ports(self.cx, self.instance.service).map(|open| (open, is_young));
+            let port_wait = Startup::of(&self.cx.map_view(), self.service).port_wait();
+            let is_young = self.age() < YOUTH.max(port_wait);
+            let used = self.used_ports();
+            let seen = listening_ports(self.cx, self.instance.service).map(|mut open| {
+                open.remove(&self.instance.address.port());
+                (open, used.clone(), is_young)
+            });
             // Instances that differ would otherwise overwrite each other for ever.
             if seen != last
-                && let Some((mut open, _)) = seen.clone()
+                && let Some((open, ..)) = &seen
             {
-                open.remove(&self.instance.address.port());
-                let is_starting = self.is_new && is_young && last.is_some();
+                if let Some((before, ..)) = last.as_ref().filter(|_| self.is_new && is_young) {
+                    opened.extend(open.difference(before).map(|port| (*port, self.age())));
+                }
                 self.learn(|known| {
-                    let before = known.ports.len();
-                    known.learn_ports(&open, &declared, is_young);
-                    if is_starting && known.ports.len() > before {
-                        known.learn_time(self.age());
+                    let before = known.ports.clone();
+                    known.learn_ports(open, &used, &self.named_ports(), is_young);
+                    let added = known.ports.difference(&before);
+                    let latest = added.filter_map(|port| opened.get(port).copied()).max();
+                    if let Some(age) = latest.max(known.time()) {
+                        known.learn_time(age);
                     }
                 })
                 .await;
             }
-            sleep(PORT_INTERVALS[usize::from(!is_young || seen.is_none())]).await;
+            let is_loading = self.is_loading();
+            if std::mem::replace(&mut was_loading, is_loading) && !is_loading {
+                self.learn(|known| known.learn_time(self.age())).await;
+            }
+            sleep(PORT_INTERVALS[0]).await;
+            if !is_young || seen.is_none() {
+                let has_news = || (self.used_ports() != used).then_some(());
+                clients.until(PORT_INTERVALS[1], has_news).await;
+            }
             last = seen;
         }
     }
 
+    /// What is not stored now is learnt again.
     async fn learn(&self, change: impl FnOnce(&mut Startup)) {
         let known = Startup::of(&self.cx.map_view(), self.service);
         let mut new = known.clone();
         change(&mut new);
-        if new != known {
-            store(self.cx, vec![STARTUP.set(&self.service, &new)]).await;
+        if new == known {
+            return;
         }
-    }
-}
-
-/// The three digits of the status with which a server answers a probe.
-async fn status(address: SocketAddr, request: &Request) -> Option<[u8; 3]> {
-    let text = request.probe(&address.to_string())?;
-    let ask = async {
-        let (mut stream, mut line) = (TcpStream::connect(address).await.ok()?, [0; 12]);
-        stream.write_all(text.as_bytes()).await.ok()?;
-        stream.read_exact(&mut line).await.ok()?;
-        line.last_chunk().copied().filter(|_| line.starts_with(b"HTTP/1."))
-    };
-    timeout(PROBE_TIMEOUT, ask).await.ok()?
-}
-
-/// What is not stored now is learnt again.
-async fn store(cx: &Context, changes: Vec<Annotation>) {
-    if changes.is_empty() {
-        return;
-    }
-    let map = cx.map.clone();
-    let written = spawn_blocking(move || map.edit_annotated(&[], &changes)).await;
-    if !matches!(written, Ok(Ok(()))) {
-        tracing::debug!(?written, "cannot record how a service starts");
-    }
-}
-
-pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
-    let cx = Arc::clone(cx);
-    supervisor.spawn("answered requests", move |stop| {
-        let cx = Arc::clone(&cx);
-        async move {
-            stop.run_until_cancelled(learn_requests(&cx)).await;
-            Ok(())
+        let map = self.cx.map.clone();
+        let record = STARTUP.set(&self.service, &new);
+        let written = spawn_blocking(move || map.edit_annotated(&[], &[record])).await;
+        if !matches!(written, Ok(Ok(()))) {
+            tracing::debug!(?written, "cannot record how a service starts");
         }
-    });
-}
-
-/// Records the requests that this node's proxy has seen answered.
-async fn learn_requests(cx: &Context) {
-    let mut reset_at = cx.now() + SAMPLE_INTERVAL;
-    loop {
-        timeout(reset_at.saturating_since(cx.now()), cx.proxy.answered_changed()).await.ok();
-        let (view, mut changes, is_due) = (cx.map_view(), Vec::new(), cx.now() >= reset_at);
-        for service in view.services().filter(|service| startup::is_probed(service)) {
-            let known = startup::requests(&view, service.id);
-            let mut all = known.clone();
-            for Answered { port, is_get, path, .. } in cx.proxy.answered(service.id) {
-                startup::add_request(&mut all, Request { port, is_get, path });
-            }
-            changes.extend((all != known).then(|| STARTUP_REQUESTS.set(&service.id, &all)));
-            if is_due {
-                cx.proxy.reset_answered(service.id);
-            }
-        }
-        drop(view);
-        if is_due {
-            reset_at = cx.now() + SAMPLE_INTERVAL;
-        }
-        store(cx, changes).await;
-        sleep(SAMPLE_BATCH).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
@@ -154,6 +154,8 @@ pub struct NetworkState {
     pub primaries: Mutex<Vec<Primary>>,
     /// The ports on which starting instances have yet to serve, by the engine's ids.
     pub(crate) awaited_ports: Mutex<Vec<(ServiceId, u16)>>,
+    /// The ports of local instances that have had a client.
+    pub(crate) used_ports: watch::Sender<BTreeSet<SocketAddr>>,
     pub(crate) owners: Mutex<Owners>,
     pub(crate) has_old_nodes: AtomicBool,
     pub(crate) woken: Notify,
@@ -176,6 +178,7 @@ impl NetworkState {
             installed: watch::Sender::default(),
             has_rules: watch::Sender::default(),
             awaited_ports: Mutex::default(),
+            used_ports: watch::Sender::default(),
             primaries: Mutex::default(),
             owners: Mutex::default(),
             has_old_nodes: AtomicBool::new(true),
@@ -185,6 +188,13 @@ impl NetworkState {
 
     pub fn local(&self) -> MutexGuard<'_, Local> {
         locked(&self.local)
+    }
+
+    /// Notes that a client connects to this open port of a local instance.
+    pub(crate) fn note_client(&self, to: SocketAddr) {
+        if !self.used_ports.borrow().contains(&to) {
+            self.used_ports.send_modify(|used| _ = used.insert(to));
+        }
     }
 
     pub fn wake(&self) {

@@ -140,10 +140,6 @@ impl<'a> Exchange<'a> {
                 pass.work = line.map(|it| self.service.activities.requests.enter(self.client, it));
                 let (back, spent) = match self.attempt(request, pass).await? {
                     Attempt::Done(mut response) => {
-                        if let Some(line) = line.filter(|_| self.wants == Wants::Answer) {
-                            let status = response.status().as_u16();
-                            self.session.shared.note_response(&self.service, None, status, || line);
-                        }
                         if is_get && has_events(response.headers()) {
                             response.body_mut().follow_events();
                         } else if self.wants == Wants::Call {

@@ -158,7 +158,6 @@ impl<S: Wire> Line<'_, S> {
                     (sent.pass.work, sent.events) =
                         (None, Some(Box::new(EventStream::new(&service))));
                 }
-                self.session.shared.note_response(&service, None, told.status, || asked.line());
                 let now = note(told.status);
                 self.pass_on(sent, told, &came, &service, now).await
             }

@@ -20,6 +20,7 @@ use self::probe::Probe;
 use self::relay::Follower;
 use super::{Backend, ClientIo, Side, socket_of};
 use crate::codec::http_headers::Origin;
+use crate::codec::http_start;
 use crate::context::Shared;
 use crate::http::error_response::ErrorResponse;
 use crate::service::activity::{ConnectionKind, Obstacle};
@@ -341,7 +342,7 @@ impl Connection<'_> {
             Box::pin(self.run(server, &mut session, Instant::now())).await;
         } else if from_server.is_empty()
             && (history_of(&server).is_some() || routes.is_some() && self.shared.has_hosts())
-            && http::is_request(from_client)
+            && http_start::is_request(from_client)
         {
             let mut session = http::Http::new(&server, &self, routes);
             Box::pin(self.run(server, &mut session, Instant::now())).await;

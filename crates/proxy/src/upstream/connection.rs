@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::io::deadlines::{Expired, Watch};
 use crate::io::stream::Stream;
+use crate::upstream::loading::WatchedStream;
 use crate::upstream::pool::{OpenSlot, Route};
 use crate::upstream::request_body::RequestBody;
 
@@ -79,6 +80,8 @@ impl Sender {
 /// The bytes below an upstream connection.
 pub(crate) enum UpstreamIo {
     Backend(TcpStream),
+    /// To a backend that may still be loading.
+    Watched(Box<WatchedStream>),
     Peer(Box<dyn Stream>),
 }
 
@@ -133,8 +136,7 @@ impl Upstream {
         slot: OpenSlot,
         tasks: &TaskTracker,
     ) -> Result<Self, hyper::Error> {
-        let is_near = matches!(io, UpstreamIo::Backend(_));
-        let window = if is_near { CALL_WINDOW } else { FAR_CALL_WINDOW };
+        let window = if io.is_backend() { CALL_WINDOW } else { FAR_CALL_WINDOW };
         let mut builder = http2::Builder::new(Behind(tasks.clone()));
         // It is read as fast as it comes, and waits here for as long as the client does not take it.
         builder.initial_stream_window_size(window).initial_connection_window_size(window);
@@ -255,23 +257,31 @@ impl std::fmt::Debug for Upstream {
 }
 
 impl UpstreamIo {
+    pub(crate) const fn is_backend(&self) -> bool {
+        !matches!(self, Self::Peer(_))
+    }
+
+    /// A plain socket in place of a watched one, unless HTTP is written next.
+    pub(crate) fn unwatched(self, next: &[u8]) -> Self {
+        let Self::Watched(mut stream) = self else { return self };
+        stream.take_socket(next).map_or(Self::Watched(stream), Self::Backend)
+    }
+
     /// The socket, if it is one.
     pub(crate) fn socket(&self) -> Option<&TcpStream> {
         match self {
             Self::Backend(stream) => Some(stream),
+            Self::Watched(stream) => stream.socket(),
             Self::Peer(stream) => stream.tcp_socket(),
         }
     }
 
     /// Breaks off, so that what was said before is not taken for all.
     pub(crate) fn abort(&mut self) {
-        match self {
-            Self::Backend(stream) => {
-                if let Err(error) = stream.set_zero_linger() {
-                    tracing::debug!(%error, "cannot reset a connection; it will close normally");
-                }
-            }
-            Self::Peer(stream) => stream.abort(),
+        if let Self::Peer(stream) = self {
+            stream.abort();
+        } else if let Some(Err(error)) = self.socket().map(TcpStream::set_zero_linger) {
+            tracing::debug!(%error, "cannot reset a connection; it will close normally");
         }
     }
 }
@@ -284,6 +294,7 @@ impl AsyncRead for UpstreamIo {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Backend(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Self::Watched(stream) => Pin::new(stream).poll_read(cx, buffer),
             Self::Peer(stream) => Pin::new(stream).poll_read(cx, buffer),
         }
     }
@@ -297,6 +308,7 @@ impl AsyncWrite for UpstreamIo {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Backend(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Watched(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Peer(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
@@ -308,6 +320,7 @@ impl AsyncWrite for UpstreamIo {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Backend(stream) => Pin::new(stream).poll_write_vectored(cx, pieces),
+            Self::Watched(stream) => Pin::new(stream).poll_write_vectored(cx, pieces),
             Self::Peer(stream) => Pin::new(stream).poll_write_vectored(cx, pieces),
         }
     }
@@ -315,6 +328,7 @@ impl AsyncWrite for UpstreamIo {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Backend(stream) => stream.is_write_vectored(),
+            Self::Watched(stream) => stream.is_write_vectored(),
             Self::Peer(stream) => stream.is_write_vectored(),
         }
     }
@@ -322,6 +336,7 @@ impl AsyncWrite for UpstreamIo {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Backend(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Watched(stream) => Pin::new(stream).poll_flush(cx),
             Self::Peer(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
@@ -329,6 +344,7 @@ impl AsyncWrite for UpstreamIo {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Backend(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Watched(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Peer(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

@@ -24,6 +24,7 @@ use crate::io::peer_socket::PeerSocket;
 use crate::io::workers;
 use crate::upstream::connection::{Upstream, UpstreamIo};
 use crate::upstream::dial::Dial;
+use crate::upstream::loading::{self, LoadingPorts, WatchedStream};
 use crate::upstream::source::Connector;
 
 mod route;
@@ -40,6 +41,7 @@ pub(crate) struct PoolContext {
     pub(crate) config: Arc<ProxyConfig>,
     pub(crate) dial: Arc<dyn Dial>,
     pub(crate) connector: Connector,
+    pub(crate) loading: Arc<LoadingPorts>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) files: FdBudget,
     pub(crate) tasks: TaskTracker,
@@ -98,6 +100,8 @@ impl ConnectError {
 pub(crate) struct OpenSlot {
     open: Arc<AtomicUsize>,
     source: Source,
+    /// Only a connection's first request is watched, so it gets no second.
+    is_watched: bool,
 }
 
 /// Whom a connection is for. The default is the node itself.
@@ -129,7 +133,7 @@ impl Bare {
             UpstreamIo::Backend(stream) => {
                 UpstreamIo::Backend(stream.into_std().and_then(TcpStream::from_std).ok()?)
             }
-            io @ UpstreamIo::Peer(_) => io,
+            io @ (UpstreamIo::Watched(_) | UpstreamIo::Peer(_)) => io,
         };
         Some(Self { io, ..self })
     }
@@ -254,7 +258,7 @@ impl Pool {
         if source.address.is_some() {
             self.close_one_unused();
         }
-        let slot = self.slot(source)?;
+        let mut slot = self.slot(source)?;
         let deadline = self.connect_deadline();
         let connecting = async {
             match self.target {
@@ -262,7 +266,7 @@ impl Pool {
                     address.set_port(port.unwrap_or(address.port()));
                     let stream = self.context.connector.tcp(source.address, address).await?;
                     stream.set_nodelay(true)?;
-                    Ok(UpstreamIo::Backend(stream))
+                    Ok(self.backend(stream, address, source))
                 }
                 Target::Peer(node) if source.is_cleartext => {
                     let stream = self.context.dial.open_trusted(node).await?;
@@ -277,19 +281,39 @@ impl Pool {
         if stream.socket().is_some_and(|socket| !self.context.files.has_room_for_upstream(socket)) {
             return Err(ConnectError::NoFiles);
         }
+        slot.is_watched = matches!(stream, UpstreamIo::Watched(_));
         Ok((stream, slot))
+    }
+
+    /// Watches a new connection if its server may still be loading.
+    fn backend(&self, stream: TcpStream, address: SocketAddr, source: Source) -> UpstreamIo {
+        let Some(port) = self.context.loading.find(address) else {
+            return UpstreamIo::Backend(stream);
+        };
+        let target = loading::Target {
+            port,
+            address,
+            client: source.address,
+            connector: self.context.connector.clone(),
+            connect_timeout: self.connect_deadline(),
+        };
+        UpstreamIo::Watched(Box::new(WatchedStream::new(stream, target)))
     }
 
     /// Keeps a connection for the next request.
     pub(crate) fn put(self: &Arc<Self>, upstream: Upstream) {
         let until = self.context.clock.boot() + upstream.idle_limit;
-        self.keep(&self.idle, Idle { upstream, until });
+        if !upstream.slot.is_watched {
+            self.keep(&self.idle, Idle { upstream, until });
+        }
     }
 
     /// The same for those who bring their own HTTP.
     pub(crate) fn put_bare(self: &Arc<Self>, bare: Bare, now: BootTime) {
         let until = now + bare.idle_limit;
-        self.keep(&self.bare[workers::seat()], (bare, until));
+        if !bare.slot.is_watched {
+            self.keep(&self.bare[workers::seat()], (bare, until));
+        }
     }
 
     /// A full list loses its oldest connection, whose client is the least likely to return.
@@ -396,7 +420,7 @@ impl Pool {
 
     fn slot(&self, source: Source) -> Result<OpenSlot, ConnectError> {
         let most = self.context.config.max_upstream;
-        let slot = OpenSlot { open: Arc::clone(&self.open), source };
+        let slot = OpenSlot { open: Arc::clone(&self.open), source, is_watched: false };
         if self.open.fetch_add(1, Relaxed) >= most {
             return Err(ConnectError::Full(most));
         }

@@ -11,6 +11,7 @@ mod general;
 mod harness;
 mod headers;
 mod hostile;
+mod loading;
 mod lost;
 mod moving;
 mod plain;

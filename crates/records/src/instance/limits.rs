@@ -75,8 +75,10 @@ pub const IDLE_INTERVAL: Duration = seconds(5);
 pub(crate) const PROBE_GAP: Duration = seconds(10);
 /// How long connections to an open port wait for a check that has passed in an earlier start.
 pub(crate) const CHECK_HOLD: Duration = seconds(25);
-/// How long connections to an open port wait while it answers 503 to what earlier instances have served.
+/// For so long after a port has opened, a 503 counts as a sign that its server is loading.
 pub const LOADING_HOLD: Duration = seconds(25);
+/// A server that is loading says so at once. Held requests wait for a slower answer no longer than this.
+pub const LOADING_ANSWER: Duration = Duration::from_millis(250);
 /// An instance that is not ready after this long is reported.
 pub(crate) const SLOW_START: Duration = seconds(90);
 /// A master steps down after one start that fails this late, if a replica can take over.

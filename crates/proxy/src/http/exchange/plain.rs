@@ -95,8 +95,7 @@ impl Exchange<'_> {
 
     /// `None` for a service without a volume, which no move asks about its transactions.
     fn endpoint(&self, io: &UpstreamIo, pass: &Pass) -> Option<Endpoint> {
-        let is_backend = matches!(io, UpstreamIo::Backend(_));
-        let socket = io.socket().filter(|_| is_backend && !self.service.is_shared())?;
+        let socket = io.socket().filter(|_| io.is_backend() && !self.service.is_shared())?;
         let port = socket.peer_addr().ok()?.port();
         let source_port = socket.local_addr().ok()?.port();
         Some(Endpoint { route: Arc::clone(pass.route()), port, source_port })

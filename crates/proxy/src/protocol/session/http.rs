@@ -13,11 +13,11 @@ use httparse::{EMPTY_HEADER, Header, Status};
 
 use super::relay::{Follower, Phase, Step};
 use super::{Connection, Resume};
+use crate::codec::http_start::values;
 use crate::context::Shared;
 use crate::http::event_stream::{Events, is_event_stream};
 use crate::protocol::{Backend, ClientIo, Side};
 use crate::routing::table::request_host;
-use crate::service::Service;
 use crate::service::activity::{Activity, ConnectionKind};
 use crate::service::pattern::Pattern;
 use crate::service::requests::RequestLine;
@@ -25,8 +25,6 @@ use crate::service::requests::RequestLine;
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 100;
 const MAX_PIPELINED: usize = 64;
-/// An unfinished line of this length is taken for a request line if it begins like one.
-const LONG_LINE_BYTES: usize = 512;
 const EVENTS_END: &str = "it is an event stream";
 
 /// What comes next from one side.
@@ -71,23 +69,6 @@ pub(super) struct Http {
     /// Set on the HTTP listener, where a proxy in front may use one connection for many hosts.
     routes: Option<(Arc<Shared>, ServiceId)>,
     is_rerouted: bool,
-    /// Where responses are sampled, and the port that gives them.
-    sampling: Option<(Arc<Shared>, Arc<Service>, Option<u16>)>,
-}
-
-/// Whether a client's first bytes begin with an HTTP/1 request line.
-pub(super) fn is_request(bytes: &[u8]) -> bool {
-    let line = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
-    if line.ends_with(b"\n") || line.len() < LONG_LINE_BYTES {
-        return line.ends_with(b" HTTP/1.1\r\n") || line.ends_with(b" HTTP/1.0\r\n");
-    }
-    let methods = ["GET /", "HEAD /", "POST /", "PUT /", "PATCH /", "DELETE /", "OPTIONS /"];
-    methods.iter().any(|start| line.starts_with(start.as_bytes()))
-}
-
-fn values<'a>(headers: &'a [Header<'_>], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
-    let named = headers.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
-    named.map(|header| header.value.trim_ascii())
 }
 
 /// How the body begins; `None` if the headers do not say. Anything ambiguous is not followed.
@@ -153,14 +134,13 @@ impl Part {
 impl Http {
     pub(super) fn new(
         server: &Backend,
-        Connection { shared, service, port, .. }: &Connection<'_>,
+        Connection { service, port, .. }: &Connection<'_>,
         routes: Option<(Arc<Shared>, ServiceId)>,
     ) -> Self {
         Self {
             activity: Arc::downgrade(&server.slot.activity),
             is_side_port: service.is_side_port(*port),
             routes,
-            sampling: Some((Arc::clone(shared), Arc::clone(service), *port)),
             ..Self::default()
         }
     }
@@ -226,12 +206,6 @@ impl Http {
             return Ok(length);
         }
         let method = self.unanswered.pop_front().ok_or(Step::Unfollow)?;
-        // With pipelining, the last request is not the one that is answered.
-        if let Some((shared, service, port)) = &self.sampling
-            && self.unanswered.is_empty()
-        {
-            shared.note_response(service, *port, head.code.unwrap_or_default(), || self.line);
-        }
         if method != Method::Head && !matches!(head.code, Some(204 | 304)) {
             self.response = framing(head.headers)?.unwrap_or(Part::Body(u64::MAX));
         }
@@ -430,17 +404,6 @@ mod tests {
                 assert_eq!(http.phase() == Phase::Idle, length == response.len(), "{response}");
                 assert_eq!(http.client(b"GET", true), Step::Hold);
             }
-        }
-    }
-
-    #[test]
-    fn both_versions_and_lines_longer_than_one_read_are_recognized() {
-        let long = format!("GET /callback?state={}", "a".repeat(1004));
-        for start in ["GET / HTTP/1.1\r\n", "POST /a HTTP/1.0\r\nHost", &long] {
-            assert!(is_request(start.as_bytes()), "{start}");
-        }
-        for start in ["GET /key\r\n", "GET /", &format!("{long}\r\n"), &"a".repeat(1024)] {
-            assert!(!is_request(start.as_bytes()), "{start}");
         }
     }
 }

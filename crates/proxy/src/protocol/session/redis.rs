@@ -89,7 +89,7 @@ pub(super) fn is_inline_command(bytes: &[u8], port: Option<u16>) -> bool {
     port == Some(DEFAULT_PORT)
         && bytes.first().is_some_and(u8::is_ascii_alphabetic)
         && bytes.contains(&b'\n')
-        && !super::http::is_request(bytes)
+        && !crate::codec::http_start::is_request(bytes)
         && !bytes.starts_with(b"PRI * ")
 }
 

@@ -22,6 +22,7 @@ fn pool(target: Target, config: ProxyConfig) -> Arc<Pool> {
         config: Arc::new(config),
         dial: Arc::new(NoDial),
         connector: Connector::default(),
+        loading: Arc::default(),
         clock: Arc::new(SystemClock),
         files: FdBudget::of_this_process(),
         tasks: TaskTracker::new(),
