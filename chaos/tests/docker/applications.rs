@@ -1,6 +1,6 @@
 //! Real web applications with their databases on three hosts. Each is deployed from an ordinary
 //! Compose file and set up over HTTP. Both services move while clients publish posts with uploads, and
-//! no request may fail. Then the database's host is killed, and the survivors serve every post and upload.
+//! no request may fail or be added. Then the database's host is killed, and the survivors serve every post and upload.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -41,6 +41,9 @@ trait Application: Sized {
 
     /// Publishes a post with this text and file. Returns the URLs of its page and of the upload.
     async fn publish(&self, browser: &Browser, text: &str, file: &Path) -> Result<[String; 2]>;
+
+    /// The method and target of a request from outside its container, if this line of its log has one.
+    fn logged_request(line: &str) -> Option<String>;
 }
 
 struct Post {
@@ -99,7 +102,9 @@ async fn scenario<A: Application>(fleet: &mut Fleet, source: &Path) -> Result<()
     let mut posts = vec![publish(&application, &browser, "first-post".to_owned()).await?];
     done("installed");
 
+    browser.take_sent();
     posts.extend(move_under_load(&project, &application, &browser).await?);
+    compare_access_log::<A>(&project, browser.take_sent()).await?;
     done(&format!("moved both services, with {} posts and no failed request", posts.len()));
 
     project.replicate(DATABASE).await?;
@@ -150,6 +155,21 @@ async fn move_under_load<A: Application>(
     let (mut posts, others, ()) = outcome.context("during the moves")?;
     posts.extend(others);
     Ok(posts)
+}
+
+/// The instance that a move has started has logged only requests that were sent, each once.
+async fn compare_access_log<A: Application>(
+    project: &Project,
+    mut sent: Vec<String>,
+) -> Result<()> {
+    let log = project.logs(A::SERVICE).await?;
+    let received: Vec<_> = log.lines().filter_map(A::logged_request).collect();
+    ensure!(!received.is_empty(), "its log has no request: {log}");
+    for request in received {
+        let index = sent.iter().position(|own| *own == request);
+        sent.swap_remove(index.with_context(|| format!("no client has sent {request}"))?);
+    }
+    Ok(())
 }
 
 fn upload_of(text: &str) -> String {

@@ -1,8 +1,10 @@
 //! curl as a web browser with cookies. It never repeats a request, and connects only to the fleet.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
+use flocker_base::sync::locked;
 use flocker_chaos::harness::netns::address;
 use serde_json::Value;
 use tokio::process::Command;
@@ -14,17 +16,24 @@ pub(super) struct Browser {
     host: usize,
     port: u16,
     directory: PathBuf,
+    /// The method and target of each request.
+    sent: Arc<Mutex<Vec<String>>>,
 }
 
 impl Browser {
     /// For the site at this published port. It keeps its files in the directory.
     pub(super) fn new(port: u16, directory: &Path) -> Self {
-        Self { host: 0, port, directory: directory.to_owned() }
+        Self { host: 0, port, directory: directory.to_owned(), sent: Arc::default() }
     }
 
     /// The same session through another host.
     pub(super) fn through(&self, host: usize) -> Self {
         Self { host, ..self.clone() }
+    }
+
+    /// The requests of this session since the last call.
+    pub(super) fn take_sent(&self) -> Vec<String> {
+        std::mem::take(&mut *locked(&self.sent))
     }
 
     /// The site has one name whichever host is asked, because applications store it in their links.
@@ -45,11 +54,14 @@ impl Browser {
         curl.args(["--disable", "--silent", "--show-error", "--fail-with-body", "--location"])
             .args(["--noproxy", "*", "--max-time", &WITHIN.as_secs().to_string()])
             .args(["--connect-to", &format!("::{}:{}", address(self.host), self.port)])
-            .args(["--cookie", "cookies"])
+            .args(["--cookie", "cookies", "--verbose"])
             .args(options)
             .arg(url)
             .current_dir(&self.directory);
-        Ok(output(&mut curl).await?.0)
+        let (body, trace) = output(&mut curl).await?;
+        let sent = trace.lines().filter_map(|line| line.strip_prefix("> ")?.split_once(" HTTP/1."));
+        locked(&self.sent).extend(sent.map(|(request, _)| request.to_owned()));
+        Ok(body)
     }
 
     /// Opens a page and keeps its cookies. With fields, it submits them as a form.

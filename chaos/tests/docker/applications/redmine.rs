@@ -43,6 +43,11 @@ impl Application for Redmine {
     const SERVICE: &str = "redmine";
     const PORT: u16 = 3000;
 
+    fn logged_request(line: &str) -> Option<String> {
+        let (request, _) = line.split_once("Started ")?.1.split_once("\" for ")?;
+        Some(request.replacen('"', "", 1))
+    }
+
     async fn install(browser: &Browser) -> Result<Self> {
         submit(browser, "/login", &[("username", "admin"), ("password", "admin")]).await?;
         let form = [

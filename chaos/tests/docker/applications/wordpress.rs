@@ -19,6 +19,12 @@ impl Application for WordPress {
     const SERVICE: &str = "wordpress";
     const PORT: u16 = 8080;
 
+    fn logged_request(line: &str) -> Option<String> {
+        let (client, request) = line.split_once("request from ")?.1.split_once(": ")?;
+        let is_own = matches!(client, "127.0.0.1" | "::1");
+        Some(request.split_once(" HTTP/1.").filter(|_| !is_own)?.0.to_owned())
+    }
+
     async fn install(browser: &Browser) -> Result<Self> {
         let form = [
             ("weblog_title", "Tides"),
