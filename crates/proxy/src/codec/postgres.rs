@@ -116,16 +116,27 @@ impl KeyFinder {
     }
 }
 
-/// Whether a server's first message is the refusal of one that starts or stops; none while that can't be told.
-pub(crate) fn is_too_early(said: &[u8]) -> Option<bool> {
-    let (b'E', rest) = said.split_first()? else { return Some(false) };
-    let (length, rest) = rest.split_first_chunk()?;
-    let length = u32::from_be_bytes(*length) as usize;
-    if !(4..=MAX_OPENING).contains(&length) {
-        return Some(false);
+/// Whether a server's first answer is the refusal of one that starts or stops; none while that can't be told.
+/// `NegotiateProtocolVersion` precedes it if the client has asked for a newer protocol than the server has.
+pub(crate) fn is_too_early(mut said: &[u8]) -> Option<bool> {
+    for expected in *b"vE" {
+        let (kind, rest) = said.split_first()?;
+        if *kind != expected {
+            continue;
+        }
+        let (length, rest) = rest.split_first_chunk()?;
+        let length = u32::from_be_bytes(*length) as usize;
+        if !(4..=MAX_OPENING).contains(&length) {
+            break;
+        }
+        let (body, rest) = rest.split_at_checked(length - 4)?;
+        if expected == b'E' {
+            let mut codes = body.split(|byte| *byte == 0).filter_map(|it| it.strip_prefix(b"C"));
+            return Some(codes.any(|code| code == CANNOT_CONNECT_NOW.as_bytes()));
+        }
+        said = rest;
     }
-    let mut fields = rest.get(..length - 4)?.split(|byte| *byte == 0);
-    Some(fields.any(|field| field.strip_prefix(b"C") == Some(CANNOT_CONNECT_NOW.as_bytes())))
+    Some(false)
 }
 
 /// Reads these bytes as a client's and as a server's.
@@ -174,6 +185,23 @@ mod tests {
         }
         for wrong in [&b"GET / HTTP/1.1\r\n"[..], &[0, 0, 0, 8, 0, 2, 0, 0], &[0, 0, 0, 4]] {
             opening(wrong).expect_err("another protocol");
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_found_behind_the_negotiation_of_the_protocol() {
+        let older = &b"v\0\0\0\x0c\0\x03\0\0\0\0\0\0"[..];
+        let starting = fatal(CANNOT_CONNECT_NOW, "the database system is starting up");
+        let unknown = fatal("28000", "no such role");
+        for (messages, expected) in [
+            ([older, &starting].concat(), true),
+            ([older, &unknown].concat(), false),
+            ([older, b"R"].concat(), false),
+            ([older, b"v"].concat(), false),
+            (starting, true),
+        ] {
+            assert_eq!(is_too_early(&messages), Some(expected), "{messages:?}");
+            assert!((0..messages.len()).all(|end| is_too_early(&messages[..end]).is_none()));
         }
     }
 

@@ -91,11 +91,15 @@ async fn a_session_begins_with_its_own_server_and_its_queries_can_be_cancelled()
 #[tokio::test]
 async fn a_client_waits_for_a_server_that_starts_but_not_for_ever() {
     const UNKNOWN: &[u8] = b"E\0\0\0\x1bSFATAL\0C28000\0Mnobody\0\0";
+    /// A server before version 18 first says that it lacks protocol 3.2.
+    const OLDER_STARTS: &[u8] =
+        b"v\0\0\0\x0c\0\x03\0\0\0\0\0\0E\0\0\0\x1bSFATAL\0C57P03\0Mstarts\0\0";
     let mesh = Mesh::new();
     let nodes = [mesh.node(1, config()).await, mesh.node(2, config()).await];
     let hasty = [mesh.node(3, hasty()).await];
     for (nodes, refusal, times, heard) in [
         (&nodes[..], STARTS, 3, READY),
+        (&nodes[..], OLDER_STARTS, 3, READY),
         (&nodes[..], UNKNOWN, 3, UNKNOWN),
         (&hasty[..], STARTS, u32::MAX, STARTS),
     ] {
