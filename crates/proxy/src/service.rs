@@ -19,6 +19,7 @@ use crate::routing::table::Place;
 pub(crate) mod activity;
 pub(crate) mod balancer;
 pub(crate) mod barrier;
+pub(crate) mod blocking_commands;
 pub(crate) mod continuity;
 pub(crate) mod drain;
 pub(crate) mod encrypted;

@@ -9,6 +9,7 @@ use flocker_base::sync::locked;
 use tokio::sync::OnceCell;
 
 use super::activity::Obstacle;
+use super::blocking_commands::BlockingCommands;
 use super::scripts::Scripts;
 
 /// The most accounts whose probes are remembered.
@@ -35,6 +36,7 @@ pub(crate) struct Sessions {
     /// one on any of its connections.
     pub(crate) scan_cursors: Mutex<VecDeque<(u64, bool)>>,
     pub(crate) scripts: Mutex<Scripts>,
+    pub(crate) blocking_commands: BlockingCommands,
     /// The round of the last drain in which a Redis session took charge of the scripts and of checking the data.
     pub(crate) keeper_round: Mutex<u32>,
     /// The client addresses that have read the current MySQL server's process list, the latest first.

@@ -10,16 +10,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use flocker_base::sync::locked;
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
 use self::follower::RedisFollower;
 use self::persistence::Keyspace;
 use super::probe::Probe;
 use super::relay::Follower;
-use super::{Resume, obstacle};
+use super::{Resume, history_of, obstacle};
 use crate::protocol::{Backend, ClientIo, Side};
 use crate::service::activity::ConnectionKind;
 use crate::service::sessions::Sessions;
 
+mod command_docs;
 mod commands;
 mod follower;
 mod persistence;
@@ -38,6 +40,7 @@ pub(super) struct Redis {
     /// What a keeper has seen on the old server.
     keyspace: Option<Keyspace>,
     has_lost_data: bool,
+    has_moved: bool,
     /// It is on a new server, which may lack its scripts.
     needs_scripts: bool,
 }
@@ -50,6 +53,7 @@ impl Redis {
             is_keeper: false,
             keyspace: None,
             has_lost_data: false,
+            has_moved: false,
             needs_scripts: false,
         }
     }
@@ -68,6 +72,27 @@ impl Redis {
         }
         self.follower.is_authenticated = !reply.starts_with(b"-NOAUTH");
         Ok(!reply.starts_with(b"-LOADING"))
+    }
+
+    /// Asks which commands block, unless this node has done so lately. Only a session that a move may carry needs to
+    /// know, and a proxy for Redis may close the connection at a command that it does not support.
+    async fn learn_commands(&mut self, server: &mut Backend) -> io::Result<()> {
+        let known = &self.follower.sessions.blocking_commands;
+        let may_ask = self.follower.is_authenticated && history_of(server).is_some();
+        if !may_ask || !known.is_outdated(Instant::now()) {
+            return Ok(());
+        }
+        let answer = async {
+            let list = call(server, &resp::command(&command_docs::LIST)).await?;
+            let Some(request) = command_docs::request(&list) else { return Ok(None) };
+            io::Result::Ok(command_docs::parse(&call(server, &request).await?))
+        };
+        let (described, result) = match answer.await {
+            Ok(described) => (described, Ok(())),
+            Err(error) => (None, Err(error)),
+        };
+        known.update(described, Instant::now());
+        result
     }
 
     async fn restore_scripts(&mut self, server: &mut Backend) -> io::Result<()> {
@@ -143,6 +168,7 @@ impl Resume for Redis {
 
     async fn log_out(&mut self, server: &mut Backend, _: &mut Side<ClientIo>) -> io::Result<()> {
         scans::outdate_cursors(&self.follower.sessions);
+        self.follower.sessions.blocking_commands.outdate();
         if self.follower.is_blocked() {
             self.follower.withdraw();
             server.side.io.shutdown().await
@@ -170,6 +196,7 @@ impl Resume for Redis {
             }
         }
         self.follower.resumed();
+        self.has_moved = true;
         self.needs_scripts = true;
         if self.is_keeper || self.listens() {
             if !self.check_server(&mut server).await? {
@@ -201,6 +228,10 @@ impl Resume for Redis {
         self.follower.is_server_checked = true;
         let is_ready = self.check_server(server).await?;
         if is_ready && server.side.read.is_empty() {
+            // A session that comes from another server has waited long enough.
+            if !self.has_moved {
+                self.learn_commands(server).await?;
+            }
             self.restore_scripts(server).await?;
         }
         Ok(is_ready)
@@ -214,6 +245,7 @@ pub(super) fn read_any(bytes: &[u8]) {
         follower.is_server_checked = true;
         follower
     });
+    drop((command_docs::request(bytes), command_docs::parse(bytes)));
     if let Ok(Some(((), length))) = resp::whole(bytes) {
         assert!(length <= bytes.len());
     }

@@ -1,5 +1,7 @@
 //! Redis, with a client that never reconnects.
 
+mod current;
+
 use std::time::Duration;
 
 use flocker_proxy::Obstacle;

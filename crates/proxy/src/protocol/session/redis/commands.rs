@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 
 use super::resp;
 use super::subscriptions::Change;
+use crate::service::blocking_commands::{BlockingCommands, TimeoutAt};
 use crate::service::scripts::Digest;
 
 /// No command that matters here has a longer name.
@@ -103,7 +104,7 @@ pub(super) fn timeout_reply(setup: &[Setup]) -> &'static [u8] {
 }
 
 /// The effect of the command that these bytes begin with, once enough of it is there.
-pub(super) fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
+pub(super) fn effect_of(bytes: &[u8], blocking: &BlockingCommands) -> io::Result<Option<Effect>> {
     let Some((words, _)) = resp::arguments(bytes, 1)? else { return Ok(None) };
     let mut name = [0; MAX_NAME];
     let Some(name) = name.get_mut(..words[0].len()) else { return Ok(Some(Effect::None)) };
@@ -116,12 +117,7 @@ pub(super) fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
         b"WATCH" => Some(Effect::Watch(true)),
         b"UNWATCH" => Some(Effect::Watch(false)),
         b"RESET" => Some(Effect::Reset),
-        b"BLPOP" | b"BRPOP" | b"BRPOPLPUSH" | b"BLMOVE" | b"BLMPOP" | b"BZPOPMIN" | b"BZPOPMAX"
-        | b"BZMPOP" | b"XREAD" | b"XREADGROUP" => match resp::arguments(bytes, usize::MAX) {
-            Ok(whole) => whole.map(|(words, length)| blocking(name, &words, &bytes[..length])),
-            // Too long to keep: a move waits for it as for any other command.
-            Err(_) => Some(Effect::None),
-        },
+        b"XREAD" | b"XREADGROUP" => block(bytes, block_option),
         b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE"
         | b"SUNSUBSCRIBE" => {
             let change = Change::of(name, resp::word_count(bytes)? - 1);
@@ -132,11 +128,12 @@ pub(super) fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
         }
         b"EVAL" | b"EVAL_RO" => script(bytes, 2),
         b"EVALSHA" | b"EVALSHA_RO" => first(2)?.map(|words| uses(&words[1..])),
-        b"SCRIPT" | b"CONFIG" | b"ACL" | b"MODULE" => {
+        b"SCRIPT" | b"CONFIG" | b"ACL" | b"MODULE" | b"HIMPORT" => {
             let Some(words) = first(2)? else { return Ok(None) };
             match (&*name, &words[words.len() - 1].to_ascii_uppercase()[..]) {
                 (b"SCRIPT", b"LOAD") => script(bytes, 3),
                 (b"SCRIPT", b"EXISTS") => first(usize::MAX)?.map(|words| uses(&words[2..])),
+                (b"HIMPORT", b"PREPARE") => Some(Effect::Pin),
                 (_, b"SET" | b"SETUSER" | b"DELUSER" | b"LOAD" | b"LOADEX") => Some(Effect::Pin),
                 _ => Some(Effect::None),
             }
@@ -153,29 +150,34 @@ pub(super) fn effect_of(bytes: &[u8]) -> io::Result<Option<Effect>> {
             let whole = resp::arguments(bytes, usize::MAX)?;
             whole.map(|(words, length)| setup_of(name, &words, &bytes[..length]))
         }
-        _ => Some(Effect::None),
+        _ => match blocking.timeout_at(name) {
+            Some(TimeoutAt::Index(at)) => block(bytes, |_| Some((at, false))),
+            Some(TimeoutAt::End) => block(bytes, |words| Some((words.len() - 1, false))),
+            None => Some(Effect::None),
+        },
     })
 }
 
-fn blocking(name: &[u8], words: &[&[u8]], command: &[u8]) -> Effect {
-    let timeout = match name {
-        b"BLMPOP" | b"BZMPOP" => (1, false),
-        b"XREAD" | b"XREADGROUP" => {
-            let mut at = 1;
-            loop {
-                at += match &words.get(at).map(|word| word.to_ascii_uppercase()).unwrap_or_default()
-                    [..]
-                {
-                    b"BLOCK" => break (at + 1, true),
-                    b"" | b"STREAMS" => return Effect::None,
-                    b"GROUP" => 3,
-                    _ => 1,
-                };
-            }
-        }
-        _ => (words.len() - 1, false),
-    };
-    Effect::Block(Blocking { command: command.to_vec(), timeout })
+/// The effect of a command that blocks if `timeout` finds one among its words.
+fn block(bytes: &[u8], timeout: impl Fn(&[&[u8]]) -> Option<(usize, bool)>) -> Option<Effect> {
+    // One that is too long to keep is waited for as any other command.
+    let Ok(whole) = resp::arguments(bytes, usize::MAX) else { return Some(Effect::None) };
+    let (words, length) = whole?;
+    let blocks = |timeout| Effect::Block(Blocking { command: bytes[..length].to_vec(), timeout });
+    Some(timeout(&words).map_or(Effect::None, blocks))
+}
+
+/// The timeout of a command that reads streams.
+fn block_option(words: &[&[u8]]) -> Option<(usize, bool)> {
+    let mut at = 1;
+    loop {
+        at += match &words.get(at)?.to_ascii_uppercase()[..] {
+            b"BLOCK" => return Some((at + 1, true)),
+            b"STREAMS" => return None,
+            b"GROUP" => 3,
+            _ => 1,
+        };
+    }
 }
 
 /// The effect of a command whose word with this number, from 1, is a script.
@@ -219,7 +221,12 @@ mod tests {
     #[test]
     fn a_repeated_command_waits_only_for_the_rest_of_its_time() {
         let encode = |text: &str| resp::command(&text.split(' ').collect::<Vec<_>>());
+        let known = BlockingCommands::default();
+        let described = vec![(b"BLMOVEM".to_vec(), TimeoutAt::Index(5))];
+        known.update(Some(described), tokio::time::Instant::now());
         for (command, expected) in [
+            ("blmovem a b LEFT LEFT 4 COUNT 9 BULK", Some("blmovem a b LEFT LEFT 2 COUNT 9 BULK")),
+            ("BLMOVEM a", Some("BLMOVEM a")),
             ("BLPOP a b 0", Some("BLPOP a b 0")),
             ("brpop a 10", Some("brpop a 8")),
             ("BLMOVE a b LEFT LEFT 3", Some("BLMOVE a b LEFT LEFT 1")),
@@ -232,7 +239,7 @@ mod tests {
             ),
             ("XREAD STREAMS block 0", None),
         ] {
-            let repeated = match effect_of(&encode(command)) {
+            let repeated = match effect_of(&encode(command), &known) {
                 Ok(Some(Effect::Block(blocking))) => blocking.after(Duration::from_millis(2500)),
                 _ => None,
             };

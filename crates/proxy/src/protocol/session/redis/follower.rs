@@ -214,7 +214,7 @@ impl RedisFollower {
         if self.blocked_since.is_some() {
             return Err(Step::Hold);
         }
-        let effect = match effect_of(bytes) {
+        let effect = match effect_of(bytes, &self.sessions.blocking_commands) {
             Ok(Some(Effect::Unfollow)) | Err(_) => return Err(Step::Unfollow),
             Ok(None) => return Err(Step::Incomplete),
             Ok(Some(effect)) => effect,

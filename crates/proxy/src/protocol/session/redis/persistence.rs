@@ -13,46 +13,76 @@ use crate::service::activity::Obstacle;
 /// Keys with so many milliseconds left to live, on average, do not all expire during a move.
 const LONG_TTL_MS: u64 = 60_000;
 
-/// What `INFO keyspace` says.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// What `INFO` says of a server's keys.
+#[derive(Debug, Default)]
 pub(super) struct Keyspace {
-    /// For each database that has any, the number of keys that never expire.
-    permanent: BTreeMap<String, u64>,
-    has_keys: bool,
+    /// Those that have keys, by their number.
+    databases: BTreeMap<u32, Database>,
     has_lasting_keys: bool,
+    /// Whether a field of a hash has expired since the server started. Only an empty server is asked.
+    has_expired_fields: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Database {
+    keys_without_ttl: u64,
+    /// Hashes with fields that expire. Such a hash disappears with its last field, even if it has no TTL itself.
+    expiring_hashes: u64,
 }
 
 impl Keyspace {
     /// `None` if the server does not say.
     pub(super) async fn read(server: &mut Backend) -> io::Result<Option<Self>> {
         let reply = call(server, &resp::command(&["INFO", "keyspace"])).await?;
-        Ok((!resp::is_error(&reply)).then(|| Self::parse(&String::from_utf8_lossy(&reply))))
+        if resp::is_error(&reply) {
+            return Ok(None);
+        }
+        let mut keyspace = Self::parse(&String::from_utf8_lossy(&reply));
+        if keyspace.databases.is_empty() {
+            let stats = call(server, &resp::command(&["INFO", "stats"])).await?;
+            keyspace = Self::parse(&String::from_utf8_lossy(&stats));
+        }
+        Ok(Some(keyspace))
     }
 
+    /// Where a counter has two names, the first is Redis's and the second Valkey's.
     fn parse(text: &str) -> Self {
         let mut keyspace = Self::default();
-        for (database, fields) in
-            text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'))
-        {
+        for (name, value) in text.lines().filter_map(|line| line.split_once(':')) {
+            if matches!(name, "expired_subkeys" | "expired_fields") {
+                keyspace.has_expired_fields = value != "0";
+            }
+            let Some(Ok(number)) = name.strip_prefix("db").map(str::parse::<u32>) else { continue };
             let field = |name: &str| {
-                fields
+                value
                     .split(',')
                     .find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
                     .unwrap_or(0)
             };
-            let permanent = field("keys=").saturating_sub(field("expires="));
-            if permanent > 0 {
-                keyspace.permanent.insert(database.to_owned(), permanent);
-            }
-            keyspace.has_keys = true;
+            let database = Database {
+                keys_without_ttl: field("keys=").saturating_sub(field("expires=")),
+                expiring_hashes: field("subexpiry=").max(field("keys_with_volatile_items=")),
+            };
+            keyspace.databases.insert(number, database);
             keyspace.has_lasting_keys |= field("avg_ttl=") > LONG_TTL_MS;
         }
         keyspace
     }
 
-    /// Whether this is not what the server had before, although no client has written since.
+    /// Whether expiry does not explain how this differs from what the server had before. No client has written since.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
-        self.permanent != before.permanent || before.has_lasting_keys && !self.has_keys
+        // No counter says how long fields have to live, so an empty server has to show that some have expired.
+        let had_keys_without_ttl = before.databases.values().any(|it| it.keys_without_ttl > 0);
+        let should_have_keys =
+            before.has_lasting_keys || had_keys_without_ttl && !self.has_expired_fields;
+        let has_changed = |number: &u32| {
+            let [old, new] =
+                [before, self].map(|it| it.databases.get(number).copied().unwrap_or_default());
+            let least = old.keys_without_ttl.saturating_sub(old.expiring_hashes);
+            !(least..=old.keys_without_ttl).contains(&new.keys_without_ttl)
+        };
+        should_have_keys && self.databases.is_empty()
+            || before.databases.keys().chain(self.databases.keys()).any(has_changed)
     }
 }
 
@@ -99,6 +129,31 @@ mod tests {
                 differs,
                 "{before}"
             );
+        }
+    }
+
+    #[test]
+    fn hashes_whose_fields_expire_may_disappear_and_no_other_key() {
+        for (counter, expired) in
+            [("subexpiry", "expired_subkeys"), ("keys_with_volatile_items", "expired_fields")]
+        {
+            let keys = |keys: u32, hashes: u32| {
+                format!("db0:keys={keys},expires=0,avg_ttl=0,{counter}={hashes}\r\n")
+            };
+            for (before, after, differs) in [
+                (keys(5, 3), keys(5, 3), false),
+                (keys(5, 3), keys(5, 0), false),
+                (keys(5, 3), keys(2, 0), false),
+                (keys(5, 3), keys(1, 0), true),
+                (keys(5, 3), keys(6, 3), true),
+                (keys(5, 3), keys(5, 3) + "db1:keys=1,expires=0", true),
+                (keys(5, 3), format!("{expired}:3\r\n"), true),
+                (keys(3, 3), format!("{expired}:3\r\n"), false),
+                (keys(3, 3), format!("{expired}:0\r\n"), true),
+            ] {
+                let found = Keyspace::parse(&after).differs_from(&Keyspace::parse(&before));
+                assert_eq!(found, differs, "{before} {after}");
+            }
         }
     }
 }

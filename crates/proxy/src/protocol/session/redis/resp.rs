@@ -78,6 +78,24 @@ pub(super) fn whole(bytes: &[u8]) -> io::Result<Option<((), usize)>> {
     Ok((length > 0 && values.is_between()).then_some(((), length)))
 }
 
+/// The values in an array or set, or the keys and values of a map in turn. Any other value has none.
+pub(super) fn items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = match line(value) {
+        Ok(Some(([b'*' | b'~' | b'%', ..], length))) => &value[length..],
+        _ => &[],
+    };
+    std::iter::from_fn(move || {
+        let ((), length) = whole(rest).ok()??;
+        rest.split_off(..length)
+    })
+}
+
+/// The text of a bulk string.
+pub(super) fn text(value: &[u8]) -> Option<&[u8]> {
+    let (header, length) = line(value).ok()??;
+    value[length..].get(..number(header.strip_prefix(b"$")?).ok()?)
+}
+
 /// The first words of a command, at most `count`, and how many bytes they end behind.
 pub(super) fn arguments(bytes: &[u8], count: usize) -> io::Result<Option<(Vec<&[u8]>, usize)>> {
     strings(bytes, b'*', count, MAX_BYTES)

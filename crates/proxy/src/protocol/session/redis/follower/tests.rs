@@ -80,6 +80,14 @@ fn checked() -> RedisFollower {
 }
 
 #[test]
+fn a_fieldset_is_state_that_a_restart_loses() {
+    let mut follower = checked();
+    assert!(is_sent(&mut follower, "HIMPORT PREPARE users name age"));
+    follower.server(b"+OK\r\n");
+    assert!(follower.obstacle().is_some());
+}
+
+#[test]
 fn subscriptions_follow_their_confirmations_among_messages() {
     for aggregate in ['*', '>'] {
         let mut follower = checked();
