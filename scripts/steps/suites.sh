@@ -123,15 +123,20 @@ step_members() {
 
 # With servers that Debian lacks. They run as nobody, who may be unable to read the checkout, so they are in /opt.
 step_sessions() {
-  local mysql=/opt/flocker-test-mysql newest=/opt/flocker-test-databases version
+  local mysql=/opt/flocker-test-mysql newest=/opt/flocker-test-databases redis=/opt/flocker-test-redis prefix version
   need_release
   need_conda "$mysql" mysqld mysql-server=8.4 mysql-client=8.4
   need_conda "$newest" postgres postgresql=18 valkey-server=9
+  need_conda "$redis" redis-server redis-server=8
   scripts/checks/sql-clients
   FLOCKER_MYSQL_BIN="$mysql/bin" run 'test(/^sessions::mysql::/)' --run-ignored only
-  # PostgreSQL 18 in both versions of its protocol, and Valkey for Redis.
-  export FLOCKER_POSTGRES_BIN="$newest/bin" PATH="$newest/bin:$PATH"
-  run 'test(/^sessions::redis::/)'
+  for prefix in "$redis" "$newest"; do
+    PATH="$prefix/bin:$PATH" run 'test(/^sessions::redis::/) | test(/::redis::command_docs::/)' --run-ignored all
+  done
+  # The clients of PostgreSQL 18: with a server that lacks protocol 3.2, and with their own in both versions.
+  export PATH="$newest/bin:$PATH"
+  PGMAXPROTOCOLVERSION=3.2 run 'test(/^sessions::postgres::/)'
+  export FLOCKER_POSTGRES_BIN="$newest/bin"
   for version in 3.0 3.2; do PGMAXPROTOCOLVERSION="$version" run 'test(/^sessions::postgres::/)'; done
 }
 

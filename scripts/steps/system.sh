@@ -75,7 +75,7 @@ step_privileged() {
   run "not default() - $simulations - $loopback - $storage - $docker"
   require_matches 'test(/::on_openzfs_/)'
   list 'test(/::on_openzfs_/)' --run-ignored only | sed 's,^,left to the suite openzfs: ,'
-  list 'test(/^sessions::mysql::/)' --run-ignored only | sed 's,^,left to the suite sessions: ,'
+  list 'test(/^sessions::/)' --run-ignored only | sed 's,^,left to the suite sessions: ,'
 }
 
 step_old_storage() {
