@@ -47,14 +47,15 @@ to=$(elsewhere)
 (while [ ! -e moved ]; do answers 8082 || echo failed; sleep 0.1; done >requests 2>&1) &
 client=$!
 check "the database moves" flocker move db --to "$to"
-check "its follower comes along" soon 60 both_on "$to"
+check "a restart brings the web server along" flocker service restart web
+check "both run there" soon 60 both_on "$to"
 touch moved && wait $client
-equal "no request to the follower fails" "" "$(cat requests)"
+equal "no request to the web server fails" "" "$(cat requests)"
 unchanged "after a move"
 check "a few files need no slower start" was_standby "$to"
 equal "what they wrote on exit came too" "exit exit" "$(inside db 'cat /app/exits') $(inside web 'cat /app/exits')"
 
-# Too much for a standby container, and too little to keep the follower in place.
+# Too much for a standby container, and too little to keep the web server in place at a restart.
 setup inside db 'dd if=/dev/urandom of=/app/pages bs=1M count=40 2>/dev/null && rm /app/pending'
 setup inside web 'dd if=/dev/urandom of=/app/pages bs=1M count=4 2>/dev/null && rm /app/pending'
 remember
@@ -62,7 +63,10 @@ check "the node is drained" flocker node drain "$to" --timeout 120s
 check "both run elsewhere" soon 60 both_on "$(node_of db)"
 unchanged "after a drain"
 setup flocker node undrain "$to"
-check "both return" soon 90 both_on "$to"
+db_is_back() { [ "$(node_of db)" = "$to" ] && answers 8081; }
+check "the database returns" soon 90 db_is_back
+setup flocker service restart web
+check "so does the restarted web server" soon 90 both_on "$to"
 unchanged "after an undrain"
 
 before="$(container db "$to") $(container web "$to")"

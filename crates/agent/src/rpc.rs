@@ -255,6 +255,12 @@ pub struct StatelessReport {
     /// Services of which it may have a writable layer without a container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub idle_layers: Vec<ServiceId>,
+    /// Services whose only instance has files of its own there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with_files: Vec<ServiceId>,
+    /// The volumes that are to leave it, and that it has failed to move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stuck_volumes: Vec<VolumeId>,
     /// What it runs.
     pub runs: Vec<Runs>,
 }

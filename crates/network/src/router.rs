@@ -8,6 +8,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
@@ -216,7 +217,7 @@ impl Router {
                 io::Error::other(format!("the kernel module {module} is not available: {error}"))
             }
         };
-        sockets::is_serving(&namespace).map_err(needs("tcp_diag"))?;
+        sockets::is_serving(&namespace, Duration::ZERO).map_err(needs("tcp_diag"))?;
         let bind = |number| Queue::bind(namespace.enter(netlink::Socket::netfilter)?, number);
         let queue = bind(0).map_err(needs("nfnetlink_queue"))?;
         let outgoing = bind(OUTGOING_QUEUE)?;

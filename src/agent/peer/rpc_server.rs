@@ -128,6 +128,9 @@ async fn answer_added(cx: &Arc<Features>, request: AddedRequest) -> Result<Bytes
         AddedRequest::ImmovableServices => {
             return rpc::encode(&Box::pin(local_data::immovable(cx)).await);
         }
+        AddedRequest::FindOwnFiles => {
+            return rpc::encode(&Box::pin(stateless::layout::files::report(cx)).await);
+        }
         AddedRequest::HandOverLayer(request) => {
             return rpc::encode(&Box::pin(stateless::handover::answer(cx, request)).await);
         }

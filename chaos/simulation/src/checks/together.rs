@@ -10,6 +10,7 @@ use super::Check;
 use crate::cluster::{self, within};
 use crate::history::history;
 use crate::machine::Machine;
+use crate::operations::Command;
 use crate::projects::SHOP;
 
 /// A node on which an instance has kept failing is left out for a while.
@@ -62,7 +63,7 @@ pub(super) fn replicas_agree(lost: &Machine) -> bool {
     })
 }
 
-/// Verifies that the web server has followed the volumes. Returns whether these have the same master and replicas.
+/// Verifies that the stateless services join the volumes when they are restarted. Returns whether these have the same master and replicas.
 pub(crate) async fn can_fail_over_whole(status: &Status) -> bool {
     if status.services.iter().any(|service| service.wanted.is_some_and(|count| count > 1)) {
         return false;
@@ -73,6 +74,14 @@ pub(crate) async fn can_fail_over_whole(status: &Status) -> bool {
     };
     let volumes: Vec<_> = status.volumes.iter().filter(is_used).collect();
     let masters: BTreeSet<_> = volumes.iter().map(|volume| &volume.master).collect();
+    let shop = || containers.iter().filter(|own| own.service.project == SHOP && own.serves());
+    let homes = shop().filter(|own| own.launch.one_of.is_none());
+    let homes: BTreeSet<_> = homes.map(|own| own.node).collect();
+    let apart: Vec<_> = shop().filter(|own| !homes.contains(&own.node)).collect();
+    for own in apart {
+        let line = format!("service restart {}", own.service.name);
+        drop(Command::new(cluster::machines()[own.node], SHOP, &line).run().await);
+    }
     verify(masters.len()).await;
     let replicas: BTreeSet<BTreeSet<_>> = volumes
         .iter()

@@ -29,7 +29,7 @@ pub(super) fn state(cx: &Context, container: &mut Container) -> State {
         locked(&cx.services.stateless.state)
             .own
             .get(&id)
-            .map(|it| (it.condition, it.ends))
+            .map(|it| (it.condition, it.is_withdrawn))
             .unwrap_or_default()
     } else {
         (

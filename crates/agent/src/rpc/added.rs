@@ -30,6 +30,8 @@ pub enum AddedRequest {
     MeasureLocalData,
     /// Answered with the services that have too many files outside volumes to move, each with an error.
     ImmovableServices,
+    /// Looks which instances have files of their own. Answered with an optional [`super::StatelessReport`].
+    FindOwnFiles,
     /// Answered with a `Result` of a [`super::LayerAnswer`].
     HandOverLayer(super::LayerRequest),
     /// Answered with the first page of the receiver's report, and its findings about itself.

@@ -27,7 +27,7 @@ pub mod transfer;
 
 use crate::context::Context;
 use crate::context::capabilities::{self, Capability};
-use crate::service::stateless::{self, handover};
+use crate::service::stateless::{self, handover, layout};
 
 /// Nothing announces what containers write.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -47,6 +47,7 @@ pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> Result<()> {
     find_idle_layers(&cx).await?;
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         delete_unwanted_layers(&cx).await?;
+        Box::pin(layout::files::find_all(&cx)).await;
         let (cx, instances) = (Arc::clone(&cx), cx.engine.instances().await);
         let looked = spawn_blocking(move || {
             publish(&cx, &measure(&cx, &instances, &mut measured));

@@ -2,7 +2,7 @@
 //! node computes its own share from the map and its peers' reports.
 //!
 //! ```text
-//!   map, peers' reports ─▶ placement ─▶ reconcile ─▶ executor: start, watch, drain, stop
+//!   map, peers' reports ─▶   layout  ─▶ reconcile ─▶ executor: start, watch, drain, stop
 //!            ▲                                          │
 //!            └──────── this node's report ◀─────────────┘ ─▶ every node's routes
 //! ```
@@ -16,6 +16,7 @@ use flocker_base::{ServiceId, StoreId};
 pub(crate) mod controller;
 pub mod executor;
 pub mod handover;
+pub mod layout;
 mod reconcile;
 pub mod singleton;
 

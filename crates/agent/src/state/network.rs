@@ -310,15 +310,16 @@ impl NetworkState {
         }
     }
 
-    /// Waits until a container has no request in progress.
-    pub(crate) async fn until_quiet(&self, shim: u32) {
+    /// Waits until a container has no request in progress. For `longest`, see [`sockets::is_serving`].
+    pub(crate) async fn until_quiet(&self, shim: u32, longest: Duration) {
         let namespace = self
             .local()
             .containers
             .iter()
             .find(|it| it.shim == shim)
             .and_then(Container::namespace);
-        while namespace.as_ref().is_some_and(|it| sockets::is_serving(it).unwrap_or(false)) {
+        while namespace.as_ref().is_some_and(|it| sockets::is_serving(it, longest).unwrap_or(false))
+        {
             tokio::time::sleep(QUIET_POLL).await;
         }
     }

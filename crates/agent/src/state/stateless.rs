@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flocker_base::clock::millis;
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, Epoch, Incarnation, ServiceId, StoreId};
+use flocker_base::{BootTime, Epoch, Incarnation, ServiceId, StoreId, VolumeId};
 use flocker_engine::Instance;
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::typed::{INSTANCES, NAME};
@@ -41,14 +41,18 @@ pub struct LocalInstance {
     pub is_singleton: bool,
     /// Since when it is ready, or is not.
     pub since: BootTime,
-    /// It is to end: others are told that it does not serve.
+    /// It is to end: others are told to prefer any other instance.
     pub(crate) ends: bool,
+    /// Others are told that it does not serve.
+    pub(crate) is_withdrawn: bool,
     /// Nobody is sent there any more.
     pub left: bool,
     /// The node that has started an instance in its place, without its files.
     pub(crate) successor: Option<StoreId>,
     /// It has yet to hear whether another node has files for it.
     pub(crate) awaits_layer: bool,
+    /// Whether it has been seen with files of its own.
+    pub(crate) has_files: bool,
 }
 
 impl LocalInstance {
@@ -63,9 +67,11 @@ impl LocalInstance {
             is_singleton: false,
             since,
             ends: false,
+            is_withdrawn: false,
             left: false,
             successor: None,
             awaits_layer: false,
+            has_files: false,
         }
     }
 
@@ -111,7 +117,16 @@ pub struct State {
     pub handover_failures: BTreeMap<ServiceId, String>,
     /// When it was last checked whether a singleton's files can move, and whether they can.
     pub(crate) departures: BTreeMap<ServiceId, (BootTime, bool)>,
+    /// See [`StatelessReport::stuck_volumes`].
+    pub stuck_volumes: Vec<VolumeId>,
     layer_locks: BTreeMap<ServiceId, Arc<tokio::sync::Mutex<()>>>,
+}
+
+impl State {
+    /// See [`StatelessReport::with_files`].
+    pub(crate) fn with_files(&self) -> Vec<ServiceId> {
+        self.own.values().filter(|own| own.has_files && !own.ends).map(|own| own.service).collect()
+    }
 }
 
 /// This node's part in a service.
@@ -195,13 +210,16 @@ impl StatelessState {
         let mut runs: BTreeMap<(ServiceId, u64), Runs> = BTreeMap::new();
         // An entry without instances says that the node has one of last resort. Release 0.2 ignores it.
         let mut last_resorts = BTreeMap::new();
-        for own in state.own.values().filter(|own| !own.ends || own.is_singleton) {
+        for own in state.own.values() {
             let (service, definition) = (own.service, own.definition);
             let empty = Runs { service, definition, ready: 0, all: 0 };
-            let some = runs.entry((service, definition)).or_insert(empty);
-            some.all = some.all.saturating_add(1);
-            some.ready = some.ready.saturating_add(u16::from(own.is_ready() && !own.ends));
-            if own.condition.is_routable && !own.is_ready() && !own.ends {
+            let serves = own.is_ready() && !own.ends;
+            if !own.ends || own.is_singleton {
+                let some = runs.entry((service, definition)).or_insert(empty);
+                some.all = some.all.saturating_add(1);
+                some.ready = some.ready.saturating_add(serves.into());
+            }
+            if own.condition.is_routable && !serves && !own.is_withdrawn {
                 last_resorts.insert(service, empty);
             }
         }
@@ -212,6 +230,8 @@ impl StatelessState {
             takes: state.takes,
             unable: state.unable.iter().copied().collect(),
             idle_layers: state.idle_layers.keys().copied().collect(),
+            with_files: state.with_files(),
+            stuck_volumes: state.stuck_volumes.clone(),
             runs: runs.into_values().chain(last_resorts.into_values()).collect(),
         };
         if report != state.said {

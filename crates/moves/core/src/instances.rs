@@ -18,7 +18,7 @@ pub struct Site {
     pub unable: Vec<ServiceId>,
     /// The instances that it runs. Needed only if it is cordoned, or the service has constraints or follows volumes.
     pub runs: BTreeMap<ServiceId, u16>,
-    /// The containers that stay unless the node is drained: its Docker is silent, or they have local data.
+    /// The containers that stay unless the node is drained: its Docker is silent, or a move would cost something.
     pub anchored: BTreeMap<ServiceId, u16>,
 }
 
@@ -75,7 +75,8 @@ pub fn spread(
             let is_anchored =
                 site.anchored.get(&service).is_some_and(|count| needs.siblings_on(host) < *count)
                     && host.availability < Availability::Drained
-                    && host.can_run(&needs.rules).is_ok();
+                    && host.can_run(&needs.rules).is_ok()
+                    && needs.rules.max_per_node.is_none_or(|most| needs.siblings_on(host) < most);
             let tier = if is_anchored {
                 Tier::Eligible
             } else {
@@ -185,6 +186,14 @@ mod tests {
             sites[home].host.availability = Availability::Drained;
             assert_eq!(at_home(1, &sites), None);
         }
+    }
+
+    #[test]
+    fn anchored_instances_stay_together_unless_a_rule_forbids_it() {
+        let mut sites = [1, 2, 3].map(|it| Site::new(host(it, "eu")));
+        sites[0].anchored.insert(service(1), 3);
+        assert_eq!(counts(3, json!({}), &sites), [3, 0, 0]);
+        assert_eq!(counts(3, json!({"max_per_node": 1}), &sites), [1, 1, 1]);
     }
 
     #[test]

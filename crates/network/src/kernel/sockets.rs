@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
 
 use super::Namespace;
 use super::netlink::{Socket, find};
@@ -17,8 +18,6 @@ const INET_DIAG_INFO: u16 = 2;
 const MESSAGE_BYTES: usize = 72;
 const LAST_DATA: [usize; 2] = [44, 52];
 const QUIET_MILLIS: u32 = 200;
-/// A request that has had no response for this long is taken for a message that needs none.
-const PENDING_MILLIS: u32 = 30_000;
 
 /// `struct inet_diag_req_v2`, which asks for `tcp_info` too.
 fn request(family: u8, local: SocketAddrV4) -> Vec<u8> {
@@ -82,11 +81,13 @@ fn local_address(message: &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(address, u16::from_be_bytes(*port)))
 }
 
-/// Whether any accepted connection awaits a response, or is getting one.
+/// Whether any accepted connection awaits a response, or is getting one. A request that has had no response for
+/// `longest` is taken for a message that needs none.
 ///
 /// # Errors
 /// The kernel's, also if it lacks `tcp_diag`.
-pub fn is_serving(namespace: &Namespace) -> io::Result<bool> {
+pub fn is_serving(namespace: &Namespace, longest: Duration) -> io::Result<bool> {
+    let pending_millis = u32::try_from(longest.as_millis()).unwrap_or(u32::MAX);
     let (mut socket, mut all) = (namespace.enter(Socket::diagnostics)?, Vec::new());
     for family in FAMILIES {
         all.extend(
@@ -100,7 +101,7 @@ pub fn is_serving(namespace: &Namespace) -> io::Result<bool> {
         let [sent, received] =
             LAST_DATA.map(|at| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?)));
         Some(
-            sent? < QUIET_MILLIS || received? < sent?.min(PENDING_MILLIS) || has_sent_nothing(info),
+            sent? < QUIET_MILLIS || received? < sent?.min(pending_millis) || has_sent_nothing(info),
         )
     };
     Ok(all

@@ -26,7 +26,7 @@ pub struct Limits {
     pub stable: Duration,
     /// The first and the longest wait after a failure.
     pub backoff: [Duration; 2],
-    /// Time for requests in flight before it is stopped.
+    /// Time for requests in flight before it is stopped, while no other instance serves.
     pub drain: Duration,
 }
 

@@ -15,6 +15,7 @@ use flocker_transfers::pairs::set_stopped;
 use tokio::sync::mpsc;
 
 mod colocation;
+mod following;
 
 use crate::agent::wiring::testing::{TestCluster, eventually, name};
 use crate::api::{

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, Incarnation, ServiceId, StoreId};
+use flocker_base::{BootTime, ServiceId, StoreId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::map::view::Listed;
 use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{FailureAction, ServiceSpec};
-use flocker_placement::instances::Site;
 use flocker_plan::model::Decode as _;
 use flocker_proxy::Place;
 use flocker_records::instance::limits::{self, STATELESS};
@@ -28,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 mod failures;
 mod layers;
 mod reports;
-mod sites;
 
 use super::executor;
+use super::layout::{self, Layout};
 use super::reconcile::{self, Act, Pace};
 use super::singleton::{self, Obstacle, Peer, is_singleton};
 use crate::context::error::StepError;
@@ -48,7 +47,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const REST: Duration = Duration::from_secs(30);
 /// For so long a node that has just come may still have to say what it runs.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Instances that are started and stopped at the same time.
+/// Instances that are started at the same time.
 const MAX_STEPS: usize = 16;
 
 /// Starts the loop.
@@ -70,9 +69,7 @@ struct Controller {
     lacking: HashMap<ServiceId, BootTime>,
     unable: HashMap<ServiceId, BootTime>,
     /// The nodes that take instances, and what follows for each service.
-    sites: Vec<Site>,
-    rules: sites::Rules,
-    projects: sites::Projects,
+    layout: Layout,
     targets: HashMap<ServiceId, Target>,
     shown: HashMap<ServiceId, Vec<Place>>,
 }
@@ -103,9 +100,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         silent: HashMap::new(),
         lacking: HashMap::new(),
         unable: HashMap::new(),
-        sites: Vec::new(),
-        rules: Vec::new(),
-        projects: sites::Projects::default(),
+        layout: Layout::default(),
         targets: HashMap::new(),
         shown: HashMap::new(),
     };
@@ -159,7 +154,7 @@ impl Controller {
             let (definition, counts) = self.target(service);
             let definition =
                 fallback.as_ref().map_or(definition, |it| state::stateless::definition(&view, it));
-            let target = self.keep_job(spec, (definition, counts));
+            let target = (definition, counts);
             if target.1.contains_key(&cx.me) {
                 wanted.insert(service.spec.id);
             }
@@ -197,46 +192,24 @@ impl Controller {
         self.unable.retain(|_, until| now < *until);
         let witness = view.node(&cx.me).is_some_and(|node| node.spec.witness);
         let leaves = cx.shutting_down.load(Ordering::Relaxed) || cx.removed.is_set();
-        let members = cx.members.borrow().clone();
-        let together = colocation::all(cx);
-        let mut state = locked(&cx.services.stateless.state);
-        state.takes = !witness && !leaves;
-        let mut sites = Vec::from_iter(state.takes.then(|| {
-            let unable = self.unable.keys().copied().collect::<BTreeSet<_>>().into_iter().collect();
-            let runs =
-                state.own.values().filter(|it| !it.ends).map(|it| (it.service, it.definition, 1));
-            let place = (cx.node.region.clone(), cx.node.zone.clone());
-            sites::site(cx, view, &together, (cx.me, place, cx.docker.answers()), unable, runs)
-        }));
-        let mut all_spoke = true;
-        let mut heard = BTreeSet::from([cx.me]);
-        for (store, member) in members.nodes.iter().filter(|(store, _)| **store != cx.me) {
-            if member.liveness != Liveness::Live {
-                continue;
-            }
-            let report = state.peer_reports.get(store);
-            match report.filter(|report| Incarnation(report.number.0) == member.incarnation) {
-                None => all_spoke &= now.saturating_since(member.since) >= REPORT_TIMEOUT,
-                Some(report) => {
-                    heard.insert(*store);
-                    let facts = &member.facts;
-                    let node = (*store, (facts.region.clone(), facts.zone.clone()), facts.docker);
-                    let runs = report.runs.iter().map(|it| (it.service, it.definition, it.all));
-                    let site =
-                        || sites::site(cx, view, &together, node, report.unable.clone(), runs);
-                    sites.extend(report.takes.then(site));
-                }
-            }
+        {
+            let mut state = locked(&cx.services.stateless.state);
+            state.takes = !witness && !leaves;
+            state.unable = self.unable.keys().copied().collect();
         }
-        drop(state);
-        let rules = sites::rules(view);
-        let projects = sites::Projects::new(cx, together, &sites);
-        if sites != self.sites || rules != self.rules || projects != self.projects {
+        let members = cx.members.borrow().clone();
+        let reported = layout::nodes(cx);
+        let heard: BTreeSet<StoreId> = reported.iter().map(|node| node.store).collect();
+        let all_spoke = members.nodes.iter().all(|(store, member)| {
+            heard.contains(store)
+                || member.liveness != Liveness::Live
+                || now.saturating_since(member.since) >= REPORT_TIMEOUT
+        });
+        let layout = Layout::new(cx, view, colocation::all(cx), &reported);
+        if layout != self.layout {
             self.targets.clear();
         }
-        self.sites = sites;
-        self.rules = rules;
-        self.projects = projects;
+        self.layout = layout;
         let mut nodes = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
         let has_others = view.nodes().count() > 1;
         let began = now.saturating_since(cx.node.started) >= REPORT_TIMEOUT;
@@ -256,7 +229,10 @@ impl Controller {
         if let Some(known) = known.filter(is_same) {
             return (known.definition, Arc::clone(&known.counts));
         }
-        let counts = Arc::new(sites::shares(&view, &self.projects, spec, &self.sites));
+        let counts = Arc::new(match self.layout.waits_on(spec.id) {
+            Some(node) => [(node, 1)].into(),
+            None => self.layout.shares(&view, spec),
+        });
         let definition = state::stateless::definition(&view, spec);
         if self.targets.get(&spec.id).is_some_and(|known| known.definition != definition) {
             // That the former one failed says nothing of this one.
@@ -267,24 +243,6 @@ impl Controller {
         let target = Target { of, secrets, is_isolated, definition, counts: shared };
         self.targets.insert(spec.id, target);
         (definition, counts)
-    }
-
-    /// A job that has begun stays on its node, whichever nodes come and go.
-    fn keep_job(&self, spec: &ServiceSpec, (definition, counts): Share) -> Share {
-        if !spec.options().job {
-            return (definition, counts);
-        }
-        let (cx, state) = (&self.cx, locked(&self.cx.services.stateless.state));
-        let is_it = |service, of| service == spec.id && of == definition;
-        let here =
-            state.own.values().any(|own| is_it(own.service, own.definition)).then_some(cx.me);
-        let there = state
-            .peer_reports
-            .iter()
-            .filter(|(_, it)| it.runs.iter().any(|it| is_it(it.service, it.definition)));
-        let runner =
-            there.map(|(node, _)| *node).filter(|node| cx.is_live(*node)).chain(here).min();
-        (definition, runner.map_or(counts, |node| Arc::new([(node, 1)].into())))
     }
 
     /// The instances here that are not ending, by service.
@@ -337,7 +295,7 @@ impl Controller {
             .collect();
         let others = self.others(spec.id, *definition, counts);
         let runs = |store| others.get(&store).copied().unwrap_or_default();
-        while self.steps.len() < MAX_STEPS {
+        while self.has_room() {
             let next = reconcile::next(cx.me, counts, runs, &own);
             match next.and_then(|act| reconcile::paced(act, self.pace(spec), (cx.me, counts), &own))
             {
@@ -357,6 +315,13 @@ impl Controller {
                 }
             }
         }
+    }
+
+    /// An instance that finishes its requests may take minutes, and delays no other.
+    fn has_room(&self) -> bool {
+        let state = &self.cx.services.stateless.state;
+        let ending = || locked(state).own.values().filter(|own| own.ends).count();
+        self.steps.len() < MAX_STEPS || self.steps.len() < MAX_STEPS + ending()
     }
 
     fn pace(&self, spec: &ServiceSpec) -> Pace {

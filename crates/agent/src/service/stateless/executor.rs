@@ -9,6 +9,7 @@ use flocker_base::sync::locked;
 use flocker_base::{Epoch, ServiceId, VolumeId};
 use flocker_engine::{Container, EngineError, Launch, OneOf};
 use flocker_gossip::model::ServiceSpec;
+use flocker_model::DrainOptions;
 use flocker_plan::networks;
 use flocker_protocol::config::LONGEST_GRACE;
 use flocker_records::instance::limits::{STATELESS, STOP_GRACE};
@@ -96,6 +97,23 @@ fn remove_folder(folder: &Path) -> std::io::Result<()> {
 /// Stops an instance that was marked to end: peers hear of it first, then it finishes what it has.
 pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     let Some(own) = own(cx, id) else { return Ok(()) };
+    let spec = cx.map_view().service(&own.service).cloned();
+    let drain_timeout =
+        spec.as_ref().map_or(DrainOptions::DEFAULT_TIMEOUT, |it| it.spec.options().drain.timeout());
+    let has_other = || {
+        let places = cx.services.stateless.places(|node| cx.incarnation_of(node));
+        places.get(&own.service).is_some_and(|all| all.iter().any(|it| Some(*it) != own.place))
+    };
+    // New requests will be held until its successor is ready, so it serves them while long ones finish.
+    let is_last = own.is_ready() && spec.is_some_and(|it| cx.is_active(&it.spec)) && !has_other();
+    let settled = if is_last {
+        Box::pin(cx.proxy.await_long_requests(own.service, drain_timeout)).await.ok()
+    } else {
+        None
+    };
+    if let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id) {
+        own.is_withdrawn = true;
+    }
     cx.network.wake();
     if own.condition.is_routable {
         cx.services.stateless.until_told(&cx.live_peers(), NOTIFY_TIMEOUT).await;
@@ -106,26 +124,35 @@ pub(super) async fn stop(cx: &Context, id: ServiceId) -> Result<(), StepError> {
     }
     cx.refresh_routes();
     if let Some(place) = own.place {
+        let has_successor = has_other();
+        let overlap = settled.as_ref().map_or(Duration::ZERO, |settled| settled.overlap);
+        let limit = time_for_requests(drain_timeout, has_successor && own.is_ready(), overlap);
         // Without a successor, its clients would never leave.
-        let has_successor =
-            cx.services.stateless.places(|node| cx.incarnation_of(node)).contains_key(&own.service);
-        let limit = if has_successor { STATELESS.drain } else { NOTIFY_TIMEOUT };
-        let routed = tokio::time::timeout(limit, cx.network.until_quiet(own.pid));
-        let (left, _in_time) =
-            tokio::join!(cx.proxy.left(own.service, place, STATELESS.drain), routed);
+        let routed = tokio::time::timeout(
+            if has_successor { limit } else { NOTIFY_TIMEOUT },
+            cx.network.until_quiet(own.pid, drain_timeout),
+        );
+        let (left, _in_time) = tokio::join!(cx.proxy.left(own.service, place, limit), routed);
         if left > 0 {
             tracing::warn!(service = %own.service, left, "interrupting in-flight requests");
         }
     }
+    drop(settled);
     let timeout = cx.services.runs.stops.timeout(own.service, cx.now());
     let ended = end(cx, id, timeout.unwrap_or_else(|| grace(cx, Some(own)))).await;
     if ended.is_err()
         && let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id)
     {
         // It is found again and stopped anew.
-        (own.ends, own.left) = (false, false);
+        (own.ends, own.is_withdrawn, own.left) = (false, false, false);
     }
     ended
+}
+
+/// How long an instance that gets no new requests has for those in progress. If no other serves, the new ones are
+/// held meanwhile, so it has had its `drain-timeout` before. `overlap` is how long those that began then may take.
+fn time_for_requests(drain_timeout: Duration, is_replaced: bool, overlap: Duration) -> Duration {
+    if is_replaced { drain_timeout } else { drain_timeout.min(STATELESS.drain + overlap) }
 }
 
 fn grace(cx: &Context, own: Option<LocalInstance>) -> Duration {
@@ -199,4 +226,25 @@ async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
         });
     }
     ending.join_all().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_get_the_whole_drain_timeout_unless_others_are_held_for_them() {
+        for (timeout, is_replaced, overlap, expected) in [
+            (30, true, 0, 30),
+            (120, true, 0, 120),
+            (1, true, 0, 1),
+            (30, false, 0, 10),
+            (30, false, 8, 18),
+            (30, false, 25, 30),
+            (1, false, 0, 1),
+        ] {
+            let [timeout, overlap] = [timeout, overlap].map(Duration::from_secs);
+            assert_eq!(time_for_requests(timeout, is_replaced, overlap).as_secs(), expected);
+        }
+    }
 }

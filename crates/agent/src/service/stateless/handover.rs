@@ -23,6 +23,7 @@ use flocker_tasks::spawn_blocking;
 
 mod offer;
 
+use super::layout::files;
 use super::{count, executor, nodes_of};
 use crate::context::Context;
 use crate::context::capabilities::{Capability, lacks};
@@ -56,7 +57,7 @@ pub fn applies(service: &ServiceSpec) -> bool {
         && !service.options().global
 }
 
-fn definition(cx: &Context, service: ServiceId) -> Option<ServiceSpec> {
+pub(super) fn definition(cx: &Context, service: ServiceId) -> Option<ServiceSpec> {
     let view = cx.map_view();
     view.service(&service).map(|listed| lifecycle::effective(&view, &listed.spec)).filter(applies)
 }
@@ -169,6 +170,10 @@ async fn hand_over(
     service: &ServiceSpec,
     request: LayerRequest,
 ) -> Result<LayerAnswer, LayerError> {
+    // An instance with files may be one that stays.
+    if files::find(cx, service).await? {
+        return Ok(LayerAnswer::Later);
+    }
     // Two nodes may ask each other, so neither waits for its lock.
     let lock = cx.services.stateless.layer_lock(service.id).try_lock_owned();
     let (holdings, layers) = holdings(cx, service).await?;

@@ -13,6 +13,7 @@ use flocker_agent::context::{Context, colocation};
 use flocker_agent::node::usage::UsageReader;
 use flocker_agent::rpc::{BalanceReport, BalanceRequest, Reply, Request};
 use flocker_agent::service::gate;
+use flocker_agent::service::stateless::layout;
 use flocker_agent::state::events::About;
 use flocker_agent::state::gate::Intent;
 use flocker_api::{ApiError, ErrorCode};
@@ -101,6 +102,10 @@ async fn volume_use(
     times.retain(|_, (then, ..)| cx.now() < *then + LASTING);
     let before = std::mem::take(times);
     let projects = colocation::all(cx);
+    let view = cx.map_view();
+    let node = layout::own_node(cx);
+    let follows =
+        |id| view.service(&id).is_some_and(|it| layout::stay(&view, &it.spec, &node).is_none());
     let mut all: BTreeMap<VolumeId, Utilization> = BTreeMap::new();
     for instance in cx.engine.instances().await {
         // A stateless instance counts towards the volume that it would follow.
@@ -108,7 +113,7 @@ async fn volume_use(
             None => instance.volume,
             Some(one) => {
                 match projects.of_service(one.service).and_then(|project| project.anchor()) {
-                    Some((volume, master)) if master == cx.me => volume,
+                    Some((volume, master)) if master == cx.me && follows(one.service) => volume,
                     _ => continue,
                 }
             }

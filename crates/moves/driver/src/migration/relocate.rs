@@ -72,6 +72,8 @@ pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Resul
         }
         let due = due(&cx).await;
         locked(&cx.balance).failures.retain(|volume, _| due.contains(volume));
+        let stuck = locked(&cx.balance).failures.keys().copied().collect();
+        locked(&cx.services.stateless.state).stuck_volumes = stuck;
         // Nothing is due until the map changes.
         seen = due.is_empty().then_some(root);
         if has_room(moves.len(), cx.now().saturating_since(last_start)) {

@@ -91,7 +91,8 @@ async fn mark(node: &TestNode, availability: Availability) -> Result<(), ApiErro
 
 #[tokio::test]
 async fn a_move_carries_the_files_of_the_database_and_of_its_follower_there_and_back() {
-    let cluster = cluster(SHOP).await;
+    let rule = "image: web, deploy: {placement: {x-flocker: {rebalance: auto}}}";
+    let cluster = cluster(&SHOP.replace("image: web", rule)).await;
     let source = write(&cluster, "db", "first").await;
     write(&cluster, "web", "first").await;
     let target = other(&cluster, source);
@@ -177,6 +178,14 @@ async fn a_drain_and_an_undrain_carry_the_files() {
 
         write(&cluster, service, "second").await;
         mark(home, Availability::Active).await.expect("undrains");
+        if file == SHOP {
+            files_on(&cluster, "db", |it| it.cx.me == home.cx.me).await;
+            cluster.settle().await;
+        }
+        if service == "web" {
+            let request = ServiceRequest::Restart { service: name("web") };
+            home.api.service(request, mpsc::channel(64).0).await.expect("restarts");
+        }
         let found = files_on(&cluster, service, |it| it.cx.me == home.cx.me).await;
         assert_eq!(found, ["first", "second"], "{service}");
     }

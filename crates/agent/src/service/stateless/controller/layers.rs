@@ -10,7 +10,7 @@ use flocker_gossip::map::view::Listed;
 use flocker_gossip::model::{Availability, ServiceSpec};
 use flocker_tasks::SpawnBoxed as _;
 
-use super::{Controller, MAX_STEPS, Share};
+use super::{Controller, Share};
 use crate::context::Context;
 use crate::context::capabilities::{Capability, lacks};
 use crate::context::error::StepError;
@@ -117,7 +117,7 @@ impl Controller {
         donors.retain(|(node, _)| !target.1.contains_key(node));
         let is_due = !donors.is_empty()
             && target.1.contains_key(&cx.me)
-            && self.steps.len() < MAX_STEPS
+            && self.has_room()
             && self.failed.get(&id).is_none_or(|retry| cx.now() >= retry.at);
         if is_due && let Ok(lock) = cx.services.stateless.layer_lock(id).try_lock_owned() {
             self.steps.spawn_boxed(async move {
