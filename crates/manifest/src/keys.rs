@@ -161,7 +161,7 @@ mappings! {
             ("password-files", "for each of up to 64 database users, the path of the secret with its password, \
                 such as {app: /run/secrets/app}; used to resume that user's sessions [the image's \
                 standard variables]"),
-            ("drain-timeout", "how long a move waits for long requests before it holds new ones, up to 10m [30s]"),
+            ("drain-timeout", "time for long requests in a move or in the update of a stateless service, up to 10m [30s]"),
             ("restart-on-data-loss", "false: it keeps running when the data of a service in its 'depends_on' goes back \
                 in a failover, a rollback or a restore [true]"),
             ("ssh-key", "secret with the private key (Ed25519, in ssh-keygen's format) for ssh \

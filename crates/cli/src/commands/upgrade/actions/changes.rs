@@ -122,7 +122,7 @@ const OF_0_5: [Change; 6] = [
     },
 ];
 
-const OF_0_6: [Change; 18] = [
+const OF_0_6: [Change; 19] = [
     Change {
         name: "storage-driver",
         advice: "These nodes can run no container until Docker uses overlay2 there. \
@@ -167,6 +167,16 @@ const OF_0_6: [Change; 18] = [
         name: "refusals",
         advice: "Commands that would lose data or choose the wrong data are refused. Check your scripts.",
         affects: scripts,
+    },
+    Change {
+        name: "followers",
+        advice: "If these services take no requests, or have files outside volumes, they stay on their \
+            node when their database moves. Restart them to bring them along.",
+        affects: |facts| {
+            let stateless = facts.services.iter().filter(|service| !service.has_volume);
+            let stateless: BTreeSet<_> = stateless.map(|service| service.name.clone()).collect();
+            &facts.dependants() & &stateless
+        },
     },
     Change {
         name: "deleted-routes",
