@@ -23,6 +23,7 @@ pub(crate) mod removal;
 mod restored;
 pub(crate) mod routes;
 pub(crate) mod settled;
+pub(crate) mod singletons;
 pub(crate) mod tasks;
 pub(crate) mod together;
 
@@ -58,6 +59,8 @@ pub(crate) enum Check {
     /// A read replica follows its primary into the past only on request, and its data is kept.
     ReplicaDataKept,
     ScheduledRunOnce,
+    /// No container of a singleton works after its successor has started.
+    SingletonRunsOnce,
     /// A task without a restart policy starts again only on request.
     TaskRunsOnce,
     /// No two machines have the floating address at once.

@@ -1,4 +1,4 @@
-//! The applications: a shop with a database, a group, a built image, a job and a schedule; a copy of it; a
+//! The applications: a shop with a database, a group, a built image, a singleton, a job and a schedule; a copy of it; a
 //! store of three members, which can grow to five; and a fixed primary with a read replica.
 
 use std::fmt;
@@ -48,6 +48,7 @@ services:
     expose: [80]
     configs: [page]
     x-flocker: {routes: [ROUTES]}
+  beat: {<<: *base, command: [serve, beat]}
   report:
     <<: *base
     command: [job, report]
@@ -117,6 +118,10 @@ impl Service {
         }
     }
 
+    pub(crate) fn is_singleton(self) -> bool {
+        self.name == "beat"
+    }
+
     pub(crate) fn is_member(self) -> bool {
         self == PRIMARY || self == REPLICA || (self.project == STORE && self.name != "task")
     }
@@ -139,7 +144,7 @@ impl Service {
 }
 
 /// The services and volumes of all applications, each with the replicated volume that holds its data.
-const NAMES: [(&str, &str); 18] = [
+const NAMES: [(&str, &str); 19] = [
     ("db", "data"),
     ("data", "data"),
     ("migrate", "data"),
@@ -149,6 +154,7 @@ const NAMES: [(&str, &str); 18] = [
     ("uploads", "uploads"),
     ("cache", "uploads"),
     ("web", ""),
+    ("beat", ""),
     ("a", "a"),
     ("b", "b"),
     ("c", "c"),
@@ -193,7 +199,7 @@ pub(crate) fn servers(project: &'static str) -> impl Iterator<Item = Service> {
     let names: &[_] = match project {
         STORE => &["a", "b", "c"],
         PAIR => &[PRIMARY.name, REPLICA.name],
-        _ => &["db", "app", "worker", "web"],
+        _ => &["db", "app", "worker", "web", "beat"],
     };
     names.iter().map(move |name| Service { project, name })
 }

@@ -11,14 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_agent::context::Context;
-use flocker_agent::context::nodes::nodes;
-use flocker_agent::context::placement::availability;
+use flocker_agent::context::nodes::possible_voters;
 use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use flocker_gossip::lease::LeaseConfig;
 use flocker_gossip::map::Annotation;
-use flocker_gossip::model::{Availability, Transport, Voters};
-use flocker_placement::repair::Presence;
+use flocker_gossip::model::{Transport, Voters};
 use flocker_records::view::networks_of;
 use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use tokio::task::JoinSet;
@@ -66,12 +64,8 @@ pub(crate) fn has_udp_routes(cx: &Context) -> bool {
 
 /// The voters for a lease of this node. `None` while too few nodes respond.
 pub(crate) fn voters(cx: &Context, present: &[StoreId]) -> Option<Voters> {
-    let (view, mut all) = (cx.map_view(), nodes(cx));
-    let stays = |node| node == cx.me || availability(&view, node) != Availability::Retired;
-    all.retain(|node| node.presence != Presence::Removed && stays(node.candidate.store));
-    let total = all.len();
-    let live = all.into_iter().filter(|node| node.presence == Presence::Live);
-    wanted_voters(cx.me, live.map(|node| node.candidate).collect(), total, present)
+    let (live, total) = possible_voters(cx);
+    wanted_voters(cx.me, live, total, present)
 }
 
 /// Waits briefly until nodes that are fitter than this serve the addresses that this node holds.

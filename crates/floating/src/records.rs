@@ -10,7 +10,7 @@ use flocker_gossip::lease::LeaseView;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::{SecretName, VoterConfig, Voters};
 use flocker_placement::allocate::Candidate;
-use flocker_placement::voters::{MIN_VOTERS, choose_voters};
+use flocker_placement::voters::{MIN_VOTERS, voters_of_holder};
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
@@ -111,8 +111,7 @@ pub(crate) fn sealing_name() -> SecretName {
     SecretName::new("flocker-address").expect("a valid name")
 }
 
-/// The voters that a holder should have, from its region if that has enough. `live` are those of `total`
-/// nodes that respond. `None` while too few do: an outage must not leave a single voter.
+/// The voters that a holder should have, from its region if that has enough. See [`voters_of_holder`].
 pub(crate) fn wanted_voters(
     holder: StoreId,
     mut live: Vec<Candidate>,
@@ -123,7 +122,7 @@ pub(crate) fn wanted_voters(
     if live.iter().filter(|node| node.region == region).count() >= MIN_VOTERS {
         live.retain(|node| node.region == region);
     }
-    choose_voters(&[holder], &live, present).filter(|all| all.len() > 1 || total < MIN_VOTERS)
+    voters_of_holder(holder, &live, total, present)
 }
 
 /// One address as a node sees it.

@@ -39,6 +39,7 @@ pub mod rewinds;
 pub mod route_changes;
 pub mod saved_secrets;
 pub mod shared_storage;
+pub mod singletons;
 pub mod spec_hash;
 pub mod startup;
 pub mod trials;

@@ -8,6 +8,7 @@ mod mirrors;
 mod monitor;
 mod resizing;
 mod saving;
+mod singletons;
 mod stateless_executor;
 mod tasks;
 mod trials;

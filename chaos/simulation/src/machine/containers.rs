@@ -111,13 +111,14 @@ impl Container {
     }
 
     pub(super) fn instance(&self) -> Instance {
+        let port = if self.service.is_singleton() { 0 } else { 80 };
         Instance {
             service: self.launch.service,
             volume: self.launch.volume,
             epoch: self.launch.epoch,
             pid: self.group.leader,
             start_ticks: self.group.start_ticks,
-            address: (std::net::Ipv4Addr::from(self.group.leader), 80).into(),
+            address: (std::net::Ipv4Addr::from(self.group.leader), port).into(),
             started: self.boot_time,
             frozen: self.is_fenced || self.is_frozen || self.is_held_for_lease,
             one_of: self.launch.one_of,
@@ -353,6 +354,7 @@ impl Containers {
         for (id, container) in
             self.running.iter_mut().filter(|(_, own)| !own.is_fenced && !own.is_frozen)
         {
+            checks::singletons::on_work(container);
             let can_write = !is_disk_full && !container.is_docker_stopped;
             if can_write {
                 container.convert();

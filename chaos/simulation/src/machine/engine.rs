@@ -297,7 +297,10 @@ impl Engine for SimulatedEngine {
     }
 
     async fn listens(&self, service: ServiceId) -> Option<bool> {
-        self.with(service, |own| own.is_unhealthy() || own.is_converting()).ok()?.then_some(true)
+        let listens = |own: &mut Container| {
+            !own.service.is_singleton() && (own.is_unhealthy() || own.is_converting())
+        };
+        self.with(service, listens).ok()?.then_some(true)
     }
 
     async fn run(&self, service: ServiceId, _: &[String], _: Duration) -> Result<(), EngineError> {

@@ -80,14 +80,28 @@ pub async fn reaches_half(cx: &Context) -> bool {
     is_half(cx, &answers)
 }
 
+/// The barrier with the live ones of these nodes. Returns whether more than half of them took part.
+pub(crate) async fn reaches_majority(cx: &Context, nodes: &[StoreId]) -> bool {
+    let live = nodes.iter().copied().filter(|node| cx.is_live(*node)).collect();
+    count_reached(cx, nodes, &exchange(cx, live).await) * 2 > nodes.len()
+}
+
 fn is_half(cx: &Context, answers: &BTreeMap<StoreId, Vec<Record>>) -> bool {
     let all = members(cx);
-    let reached = all.iter().filter(|node| {
+    count_reached(cx, &all, answers) * 2 >= all.len()
+}
+
+fn count_reached(
+    cx: &Context,
+    nodes: &[StoreId],
+    answers: &BTreeMap<StoreId, Vec<Record>>,
+) -> usize {
+    let reached = nodes.iter().filter(|node| {
         **node == cx.me
             || answers.contains_key(*node)
             || (cx.is_live(**node) && lacks(cx, **node, Capability::Operations))
     });
-    reached.count() * 2 >= all.len()
+    reached.count()
 }
 
 /// The barrier with all nodes, even suspected ones, before a command concludes that it has nothing to do.

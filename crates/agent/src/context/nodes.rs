@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use flocker_base::{Name, StoreId};
 use flocker_gossip::membership::Liveness;
-use flocker_gossip::model::ProjectSpec;
+use flocker_gossip::model::{Availability, ProjectSpec};
 use flocker_placement::allocate::Candidate;
 use flocker_placement::repair::{Node, Presence};
 
 use super::Context;
 use super::capabilities::{Capability, lacks};
+use super::placement::availability;
 
 /// The ports on which the agents listen once a project has this record, apart from those of TLS and the API.
 pub fn agent_ports(cx: &Context, record: &ProjectSpec) -> BTreeSet<u16> {
@@ -117,6 +118,16 @@ pub fn nodes(cx: &Context) -> Vec<Node> {
         room: room(store),
     }));
     nodes
+}
+
+/// The live nodes that may vote on a lease without a volume, and how many there are with those that are away.
+pub fn possible_voters(cx: &Context) -> (Vec<Candidate>, usize) {
+    let (view, mut all) = (cx.map_view(), nodes(cx));
+    let stays = |node| node == cx.me || availability(&view, node) != Availability::Retired;
+    all.retain(|node| node.presence != Presence::Removed && stays(node.candidate.store));
+    let total = all.len();
+    let live = all.into_iter().filter(|node| node.presence == Presence::Live);
+    (live.map(|node| node.candidate).collect(), total)
 }
 
 /// The nodes that may take a volume: those that live, this one first.

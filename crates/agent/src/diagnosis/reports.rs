@@ -81,7 +81,10 @@ pub async fn own_page(cx: &Arc<Context>, after: Option<VolumeId>) -> Report {
     let is_here =
         |id: VolumeId| after.is_none_or(|at| id > at) && more_after.is_none_or(|end| id <= end);
     // All in the first page: they are of no volume.
-    let spread = if after.is_none() { cx.services.stateless.reports() } else { Vec::new() };
+    let mut spread = if after.is_none() { cx.services.stateless.reports() } else { Vec::new() };
+    for instance in &mut spread {
+        instance.frozen = stateless::singleton::is_frozen(cx, instance.service);
+    }
     let instances = locked(&cx.services.instances)
         .iter()
         .filter(|i| is_here(i.volume))

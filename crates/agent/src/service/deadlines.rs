@@ -1,4 +1,4 @@
-//! Tells the guard how long each service may run. A service with a volume never starts without a
+//! Tells the guard how long each service may run. A service with a volume and a singleton never start without a
 //! lease, none starts without the guard, and no deadline exceeds the lease, except that of a container
 //! which has been cut off from everything but its volume (`volume::deposed`).
 
@@ -15,12 +15,14 @@ use flocker_engine::process::ProcessEngine;
 use flocker_engine::{Engine, Launch, LaunchGate, ProcessGroup};
 use flocker_gossip::lease::{LeaseConfig, Leases};
 use flocker_protocol::config::UpOptions;
+use flocker_records::singletons;
 use flocker_tasks::supervisor::Supervisor;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::node::control_plane::ControlPlane;
 use crate::node::state_dir::{StateDir, engine_config};
+use crate::service::stateless::singleton;
 use crate::state::quiesce::Renewal;
 use crate::state::readiness::Admitted;
 
@@ -45,7 +47,7 @@ impl Fencing {
     }
 }
 
-/// Lets services with volumes start under a lease alone, and puts them under the guard before their first
+/// Lets services with volumes and singletons start under a lease alone, and puts them under the guard before their first
 /// instruction.
 pub(crate) struct LeaseGate {
     pub(crate) leases: Leases,
@@ -58,15 +60,18 @@ pub(crate) struct LeaseGate {
 #[async_trait]
 impl LaunchGate for LeaseGate {
     async fn admit(&self, launch: &Launch, group: ProcessGroup) -> std::result::Result<(), String> {
-        if launch.one_of.is_some() {
+        let is_singleton = singletons::is_lease(launch.volume);
+        if launch.one_of.is_some() && !is_singleton {
             // It has no data that another node could write to: it runs on while its agent is away.
             let (epoch, freeze_at, deadline) = (launch.epoch, BootTime::NEVER, BootTime::NEVER);
             let protected = Protected { group, epoch, freeze_at, deadline };
             return self.guard.protect(protected).await.map_err(|e| e.to_string());
         }
         let now = self.clock.boot();
-        let until = lease_end(&self.leases, launch.volume, launch.epoch, now)
-            .ok_or("this node no longer holds the volume's lease")?;
+        // A singleton is launched under epoch zero, whichever its lease has.
+        let held = self.leases.held(launch.volume, now).filter(|_| is_singleton);
+        let until = lease_end(&self.leases, launch.volume, held.unwrap_or(launch.epoch), now)
+            .ok_or("this node no longer holds its lease")?;
         let freeze_at = until.saturating_sub(self.freeze_lead);
         if until != BootTime::NEVER && freeze_at < now + ROOM_TO_START {
             return Err("its lease is about to expire".to_owned());
@@ -74,7 +79,9 @@ impl LaunchGate for LeaseGate {
         let freeze_at = if until == BootTime::NEVER { until } else { freeze_at };
         let protected = Protected { group, epoch: launch.epoch, freeze_at, deadline: until };
         self.guard.protect(protected).await.map_err(|e| e.to_string())?;
-        locked(&self.admitted).insert(launch.service, (launch.volume, launch.epoch));
+        if !is_singleton {
+            locked(&self.admitted).insert(launch.service, (launch.volume, launch.epoch));
+        }
         Ok(())
     }
 }
@@ -197,6 +204,8 @@ pub async fn run(
 /// Until when what runs or is being started here may run, by the leases as they are now.
 fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
     let now = cx.now();
+    let singletons = singleton::deadlines(cx, now).into_iter();
+    let singletons = singletons.map(|(instance, until)| (instance, Epoch::ZERO, Some(until), None));
     let instances = locked(&cx.services.instances);
     let mut admitted = locked(&cx.volumes.admitted);
     admitted.retain(|service, _| instances.iter().all(|i| i.service != *service));
@@ -210,7 +219,7 @@ fn renewal(cx: &Context, fencing: Fencing) -> Renewal {
         (own.service, own.epoch, until, own.to_resume)
     });
     let mut renewal = Renewal::default();
-    for (service, epoch, until, stop) in running.chain(starting) {
+    for (service, epoch, until, stop) in running.chain(starting).chain(singletons) {
         let Some(until) = until else { continue };
         let never = until == BootTime::NEVER;
         let freeze_at = if never { until } else { until.saturating_sub(fencing.freeze_lead) };

@@ -14,6 +14,7 @@ use flocker_tasks::SpawnBoxed as _;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::startup::Start;
+use super::stateless::singleton;
 use super::work::Observer;
 use crate::context::{Context, trials};
 use crate::network::probes::reaches_out;
@@ -149,10 +150,12 @@ async fn note_outgoing(cx: &Context, service: &ServiceSpec) {
 
 fn is_suspended(cx: &Context, instance: &Instance) -> bool {
     let volume = instance.volume;
-    instance.one_of.is_none()
-        && (cx.holds(volume) != Some(instance.epoch)
-            || cx.volumes.locks.is_paused(volume)
-            || cx.lease(volume).and_then(|lease| lease.held).is_none_or(|held| held.frozen))
+    if let Some(one_of) = instance.one_of {
+        return singleton::is_frozen(cx, one_of.service);
+    }
+    cx.holds(volume) != Some(instance.epoch)
+        || cx.volumes.locks.is_paused(volume)
+        || cx.lease(volume).and_then(|lease| lease.held).is_none_or(|held| held.frozen)
 }
 
 /// Whether the instance runs this definition.

@@ -23,6 +23,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::stateless::singleton;
 use super::{monitor, tasks};
 use crate::context::Context;
 use crate::context::lookup::remote_master;
@@ -149,7 +150,9 @@ impl Reporter {
             .map(|it| it.spec.clone())
             .filter(|it| lifecycle::revision(it) == revision);
         let by_itself = |spec: &ServiceSpec| {
-            !exit.asked && spec.volume_id().is_none_or(|it| cx.holds(it) == Some(exit.epoch))
+            !exit.asked
+                && !singleton::is_frozen(&cx, service)
+                && spec.volume_id().is_none_or(|it| cx.holds(it) == Some(exit.epoch))
         };
         let Some(spec) = spec.filter(by_itself) else { return self.decided(&exit) };
         self.failures.retain(|id, _| view.service(id).is_some());

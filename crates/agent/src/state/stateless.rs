@@ -16,6 +16,7 @@ use flocker_placement::instances::number_of;
 use flocker_proxy::Place;
 use flocker_quic::Peers;
 use flocker_records::instance::Condition;
+use flocker_records::singletons::Claim;
 use flocker_records::spec_hash::{self, add_fields};
 use tokio::sync::{Notify, watch};
 
@@ -75,6 +76,11 @@ impl LocalInstance {
         }
     }
 
+    /// Whether the engine has been asked to start it, or is about to be.
+    pub(crate) const fn is_being_created(&self) -> bool {
+        self.place.is_none() && !self.awaits_layer
+    }
+
     pub fn is_ready(&self) -> bool {
         self.condition.is_healthy()
     }
@@ -119,6 +125,12 @@ pub struct State {
     pub(crate) departures: BTreeMap<ServiceId, (BootTime, bool)>,
     /// See [`StatelessReport::stuck_volumes`].
     pub stuck_volumes: Vec<VolumeId>,
+    /// This node's claims on the leases of singletons. The map has copies.
+    pub(crate) claims: BTreeMap<ServiceId, Claim>,
+    /// The leases that it has proposed, and that a majority has agreed to.
+    pub(crate) agreed_leases: BTreeSet<VolumeId>,
+    /// Whether another node is to run a singleton, and needs this one to get its lease.
+    pub(crate) is_lease_awaited: bool,
     layer_locks: BTreeMap<ServiceId, Arc<tokio::sync::Mutex<()>>>,
 }
 

@@ -16,6 +16,7 @@ use flocker_placement::repair::Repair;
 use flocker_records::ensembles::votes_alone;
 use flocker_records::instance::Retry;
 use flocker_records::instance::limits::WITH_VOLUME;
+use flocker_records::singletons;
 use flocker_replicate::Duty;
 use flocker_tasks::SpawnBoxed as _;
 use futures_util::FutureExt as _;
@@ -168,6 +169,9 @@ impl Controller {
             return;
         }
         tracing::info!(?event, "lease");
+        if singletons::is_lease(event.volume()) {
+            return self.cx.services.stateless.wake();
+        }
         self.queue.concern(event.volume());
         election_events::lease_event(&self.cx, event);
         self.cx.elections().hear(event, |store| self.cx.name_of(store));

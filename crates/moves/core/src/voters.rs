@@ -39,6 +39,18 @@ pub fn choose_voters(copies: &[StoreId], nodes: &[Candidate], now: &[StoreId]) -
     Some(set.into_iter().collect())
 }
 
+/// The voters for a lease without a volume. `live` are those of `total` nodes that respond. `None` while too few
+/// do: an outage must not leave a single voter.
+#[must_use]
+pub fn voters_of_holder(
+    holder: StoreId,
+    live: &[Candidate],
+    total: usize,
+    now: &[StoreId],
+) -> Option<Voters> {
+    choose_voters(&[holder], live, now).filter(|all| all.len() > 1 || total < MIN_VOTERS)
+}
+
 /// Takes the best of those left, one by one; `None` if they do not make the set whole.
 fn pick(
     size: usize,

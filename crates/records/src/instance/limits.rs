@@ -104,5 +104,3 @@ pub const STOP_GRACE: Duration = seconds(10);
 pub const IMAGE: Duration = seconds(20);
 /// For this long a node leaves a service that keeps failing there to others.
 pub const UNABLE: Duration = seconds(60);
-/// A singleton is replaced when its node has been unreachable for this long.
-pub const SINGLETON_GRACE: Duration = seconds(60);

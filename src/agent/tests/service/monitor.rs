@@ -95,29 +95,6 @@ async fn a_worker_has_no_second_instance_in_an_update() {
 }
 
 #[tokio::test]
-async fn a_new_worker_has_no_second_instance_while_its_agent_is_away() {
-    let cluster = TestCluster::with_containers(3).await;
-    cluster.up("services: {beat: {image: beat}}").await;
-    cluster.settle().await;
-    let (home, _) = cluster.running("beat").await;
-    let id = home.service("beat").id;
-    cluster.settle().await;
-    home.cx
-        .services
-        .stateless
-        .until_told(&home.cx.live_peers(), std::time::Duration::from_secs(60))
-        .await;
-    let index = cluster.nodes.iter().position(|node| node.cx.me == home.cx.me).expect("a node");
-    cluster.isolate(index).await;
-    eventually("another node says why it waits", async || {
-        let mut failures = cluster.nodes.iter().flat_map(|node| node.cx.events.failures_of(id));
-        failures.find(|failure| failure.text.contains("unreachable node"))
-    })
-    .await;
-    assert_eq!(cluster.instances("beat").await.len(), 1);
-}
-
-#[tokio::test]
 async fn a_deployed_service_keeps_its_variables_and_a_new_one_gets_none() {
     let cluster = TestCluster::with_containers(1).await;
     let service = "{image: app, expose: [1], healthcheck: {test: probe}}";

@@ -12,6 +12,7 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
         own.map(|i| InstanceStatus {
             node: sources.name(*store),
             state: match i {
+                _ if i.frozen => ServiceState::Frozen,
                 _ if i.held => ServiceState::Held,
                 _ if i.ready => ServiceState::Running,
                 _ if i.unhealthy => ServiceState::Unhealthy,
@@ -36,6 +37,7 @@ pub(super) fn status(sources: &Sources, service: &ServiceSpec) -> ServiceStatus 
         0 if instances.iter().all(|one| one.state == ServiceState::Unhealthy) => {
             ServiceState::Unhealthy
         }
+        0 if instances.iter().all(|one| one.state == ServiceState::Frozen) => ServiceState::Frozen,
         _ => ServiceState::Starting,
     };
     ServiceStatus {

@@ -26,12 +26,13 @@ use tokio_util::sync::CancellationToken;
 
 mod failures;
 mod layers;
+mod leases;
 mod reports;
 
 use super::executor;
 use super::layout::{self, Layout};
 use super::reconcile::{self, Act, Pace};
-use super::singleton::{self, Obstacle, Peer, is_singleton};
+use super::singleton::{self, is_singleton};
 use crate::context::error::StepError;
 use crate::context::{Context, colocation};
 use crate::rpc::StatelessReport;
@@ -40,6 +41,7 @@ use crate::service::tasks;
 use crate::state;
 use crate::state::runs::one_off;
 use crate::state::stateless::LocalInstance;
+use leases::{Homes, SingletonLeases};
 
 /// The longest time between two looks while there is something to look after.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -62,6 +64,7 @@ struct Controller {
     telling: JoinSet<(StoreId, u64, Option<StatelessReport>)>,
     asked: BTreeSet<StoreId>,
     monitors: Monitors,
+    leases: SingletonLeases,
     /// Failures of services, and of peers to answer.
     failed: HashMap<ServiceId, Retry>,
     silent: HashMap<StoreId, Retry>,
@@ -96,6 +99,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         telling: JoinSet::new(),
         asked: BTreeSet::new(),
         monitors: Monitors::default(),
+        leases: SingletonLeases::new(&cx),
         failed: HashMap::new(),
         silent: HashMap::new(),
         lacking: HashMap::new(),
@@ -118,6 +122,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
             changed = members.changed() => changed.context("the membership service has stopped")?,
             Some(done) = state.steps.join_next() => state.finished(done?),
             Some(told) = state.telling.join_next() => state.told(told?),
+            Some(done) = state.leases.tasks.join_next() => state.leases.finished(done?),
             Ok(exit) = exits.recv() => state.ended(&exit),
             () = tokio::time::sleep(pause) => {}
         }
@@ -136,6 +141,8 @@ impl Controller {
         let many = view.services().filter(|s| s.spec.volume.is_none()).cloned().collect::<Vec<_>>();
         let settled = self.place(&view);
         self.targets.retain(|id, _| view.service(id).is_some());
+        let homes = settled.then(|| self.homes(&view, &many));
+        self.leases.look(&view, homes.as_ref());
         let own = self.own();
         let mut wanted = BTreeSet::new();
         let mut shares = BTreeMap::new();
@@ -243,6 +250,19 @@ impl Controller {
         let target = Target { of, secrets, is_isolated, definition, counts: shared };
         self.targets.insert(spec.id, target);
         (definition, counts)
+    }
+
+    /// A stopped singleton has a home too, so that its lease stays with nodes that live.
+    fn homes(&mut self, view: &MapView, services: &[Arc<Listed<ServiceSpec>>]) -> Homes {
+        let mut homes = Homes::new();
+        for service in services.iter().filter(|it| singleton::needs_lease(view, it.spec.id)) {
+            let id = service.spec.id;
+            if self.cx.leases.is_condemned() {
+                self.unable.insert(id, self.cx.now() + limits::UNABLE);
+            }
+            homes.extend(self.target(service).1.keys().next().map(|node| (id, *node)));
+        }
+        homes
     }
 
     /// The instances here that are not ending, by service.
@@ -368,36 +388,11 @@ impl Controller {
         counts.keys().map(|store| (*store, of(store))).collect()
     }
 
-    /// Whether another node may still run this singleton. Status says why, unless that is about to end.
-    fn may_run_elsewhere(&self, spec: &ServiceSpec) -> bool {
-        let (cx, members) = (&self.cx, self.cx.members.borrow().clone());
-        let peer = |store: StoreId| {
-            let since = members.nodes.get(&store).map_or(cx.node.started, |member| member.since);
-            let lists =
-                |report: &StatelessReport| report.runs.iter().any(|runs| runs.service == spec.id);
-            let runs = locked(&cx.services.stateless.state).peer_reports.get(&store).map(lists);
-            Peer { away: (!cx.is_live(store)).then(|| cx.now().saturating_since(since)), runs }
-        };
-        let view = cx.map_view();
-        let others = view.nodes().filter(|node| !node.spec.removed && node.spec.store != cx.me);
-        let why = match singleton::obstacle(
-            &others.map(|node| peer(node.spec.store)).collect::<Vec<_>>(),
-        ) {
-            None => return false,
-            Some(Obstacle::Running) => return true,
-            Some(Obstacle::Grace) => "it is replaced after a minute",
-            Some(Obstacle::Minority) => "only a majority of the nodes replaces it",
-        };
-        let why = format!("its only instance may still be running on an unreachable node: {why}");
-        cx.events.failed(cx.clock.wall(), &cx.name, spec, &why);
-        true
-    }
-
     fn can_start(&self, spec: &ServiceSpec) -> bool {
         self.cx.docker.can_run(spec)
             && self.cx.images.suffice_for(spec)
             && !tasks::may_run_elsewhere(&self.cx, spec)
-            && !(is_singleton(&self.cx.map_view(), spec) && self.may_run_elsewhere(spec))
+            && singleton::may_start(&self.cx, spec)
     }
 
     /// Starts an instance, if that can be now.
@@ -456,6 +451,10 @@ impl Controller {
         if let Some(own) = locked(&self.cx.services.stateless.state).own.get_mut(&id) {
             own.is_singleton =
                 view.service(&service).is_some_and(|listed| is_singleton(&view, &listed.spec));
+            if own.is_singleton && own.is_being_created() {
+                // It could not be stopped yet, and would outlast its lease.
+                return;
+            }
             own.ends = true;
         }
         let cx = Arc::clone(&self.cx);

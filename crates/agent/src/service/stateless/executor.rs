@@ -18,6 +18,7 @@ use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use tokio::task::JoinSet;
 
 use super::handover::{self, Remainder};
+use super::singleton;
 use crate::context::Context;
 use crate::context::error::StepError;
 use crate::service::{bundles, secrets, tasks};
@@ -47,6 +48,12 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
     if let Some(container) = &mut container {
         networks::name_replica(container, &service, id);
     }
+    let volume = if singleton::needs_lease(&cx.map_view(), service.id) {
+        let lease = singleton::valid_lease(cx, service.id);
+        lease.ok_or_else(|| StepError::Unfit("this node does not hold its lease".to_owned()))?
+    } else {
+        VolumeId::from_bytes(*id.as_bytes())
+    };
     if !Box::pin(tasks::begin(cx, &service)).await? {
         locked(&cx.services.stateless.state).own.remove(&id);
         return Ok(());
@@ -55,7 +62,7 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
     let launch = Launch {
         service: id,
         name: service.name.clone(),
-        volume: VolumeId::from_bytes(*id.as_bytes()),
+        volume,
         epoch: Epoch::ZERO,
         container: container.map(|spec| Container { spec, volume_path: String::new() }),
         command: service.command.clone(),
@@ -192,6 +199,13 @@ pub async fn evacuate(cx: &Arc<Context>, hand_over: bool) {
     let stops: Vec<_> =
         one_offs.iter().map(|it| cx.engine.stop(it.service, STOP_GRACE, &permit)).collect();
     tokio::join!(futures_util::future::join_all(stops), evacuate_services(cx, hand_over));
+    // Of two nodes, the one with a singleton has the only vote on its lease.
+    let deadline = cx.now() + REPLACE_TIMEOUT;
+    while hand_over && cx.now() < deadline && locked(&cx.services.stateless.state).is_lease_awaited
+    {
+        cx.services.stateless.wake();
+        tokio::time::sleep(ON_THE_WAY / 4).await;
+    }
 }
 
 async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
@@ -216,7 +230,8 @@ async fn evacuate_services(cx: &Arc<Context>, hand_over: bool) {
     }
     let left: Vec<ServiceId> = locked(&cx.services.stateless.state).own.keys().copied().collect();
     let mut ending = JoinSet::new();
-    for id in left {
+    // One that is being created stops itself.
+    for id in left.into_iter().filter(|id| own(cx, *id).is_some_and(|it| !it.is_being_created())) {
         let cx = Arc::clone(cx);
         let grace = grace(&cx, own(&cx, id)).min(LONGEST_GRACE);
         ending.spawn_boxed(async move {

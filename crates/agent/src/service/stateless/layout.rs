@@ -14,7 +14,7 @@ use flocker_gossip::membership::Liveness;
 use flocker_gossip::model::{Availability, PlacementRules, RebalanceMode, Resources, ServiceSpec};
 use flocker_placement::allocate::Candidate;
 use flocker_placement::instances::{self, Site};
-use flocker_records::{host_paths, lifecycle, local_data};
+use flocker_records::{host_paths, lifecycle, local_data, singletons};
 
 pub mod files;
 
@@ -281,6 +281,9 @@ fn site(
     for runs in &node.runs {
         let service = runs.service;
         let Some(spec) = view.service(&service).map(|listed| &listed.spec) else { continue };
+        if singletons::is_deposed(view, service, store) {
+            continue;
+        }
         let follows =
             projects.of_service(service).is_some_and(|project| !project.volumes.is_empty());
         let stays = if is_upgraded {

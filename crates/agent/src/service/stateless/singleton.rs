@@ -1,13 +1,25 @@
-//! Keeps a second instance of a worker from starting. Pure. A singleton has no lease, so one that is
-//! cut off with its node keeps running beside its replacement.
+//! Keeps a second instance of a worker from running. It starts only under a lease, and the guard freezes it
+//! before another node can win that lease.
+//!
+//! ```text
+//!   share ─▶ lease::next ─▶ propose, campaign, record ─▶ this node's claim ─▶ start, the guard's deadline
+//! ```
 
-use std::time::Duration;
-
+use flocker_base::sync::locked;
+use flocker_base::{BootTime, ServiceId, StoreId, VolumeId};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
-use flocker_records::instance::limits::SINGLETON_GRACE;
+use flocker_plan::model::Decode as _;
+use flocker_records::lifecycle::{self, tasks};
+use flocker_records::nodes::is_removed;
 use flocker_records::view::networks_of;
-use flocker_records::{lifecycle, updates};
+use flocker_records::{singletons, updates};
+
+pub(super) mod lease;
+pub(super) mod proposal;
+
+use crate::context::Context;
+use crate::context::capabilities::{Capability, lacks};
 
 /// Whether this is a single container that is updated stop-first, and to which nothing connects.
 pub fn is_singleton(view: &MapView, service: &ServiceSpec) -> bool {
@@ -19,57 +31,68 @@ pub fn is_singleton(view: &MapView, service: &ServiceSpec) -> bool {
         && networks_of(view).published().all(|(_, own, _)| own.id != service.id)
 }
 
-/// Another node of the cluster.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Peer {
-    /// For how long it has been unreachable, if it is.
-    pub(super) away: Option<Duration>,
-    /// Whether its last report listed an instance. `None` if this agent has had no report.
-    pub(super) runs: Option<bool>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
-    /// A reachable node has yet to stop its instance.
-    Running,
-    /// The node that ran it may only have lost its agent.
-    Grace,
-    /// This node may be the one that is cut off.
-    Minority,
-}
-
-/// Why this node must not start the singleton now.
-pub(super) fn obstacle(peers: &[Peer]) -> Option<Obstacle> {
-    let away = peers.iter().filter(|peer| peer.away.is_some()).count();
-    let has_majority = away * 2 <= peers.len();
-    peers.iter().find_map(|peer| match (peer.away, peer.runs) {
-        (None, Some(true)) => Some(Obstacle::Running),
-        (Some(_), Some(true) | None) if !has_majority => Some(Obstacle::Minority),
-        (Some(away), Some(true) | None) if away < SINGLETON_GRACE => Some(Obstacle::Grace),
-        _ => None,
+/// Whether a service runs only under a lease of its own. A task gets no successor, so it is never frozen.
+pub(super) fn needs_lease(view: &MapView, service: ServiceId) -> bool {
+    view.service(&service).map(|listed| &listed.spec).is_some_and(|spec| {
+        spec.volume.is_none()
+            && is_singleton(view, spec)
+            && !spec.options().is_one_off_only()
+            && !tasks::runs_once(view, spec)
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The lease under which the service may run on this node now.
+pub fn valid_lease(cx: &Context, service: ServiceId) -> Option<VolumeId> {
+    let claim = locked(&cx.services.stateless.state).claims.get(&service).cloned()?;
+    let held = cx.lease(claim.lease)?.held?;
+    (claim.holds && held.epoch == claim.epoch && !held.frozen && cx.now() < held.until)
+        .then_some(claim.lease)
+}
 
-    #[test]
-    fn only_a_majority_replaces_a_singleton_and_only_after_the_grace_period() {
-        let live = |runs| Peer { away: None, runs: Some(runs) };
-        let away = |seconds, runs| Peer { away: Some(Duration::from_secs(seconds)), runs };
-        for (peers, expected) in [
-            (vec![], None),
-            (vec![live(false), live(true)], Some(Obstacle::Running)),
-            (vec![live(false), away(59, Some(true))], Some(Obstacle::Grace)),
-            (vec![live(false), away(60, Some(true))], None),
-            (vec![live(false), away(1, None)], Some(Obstacle::Grace)),
-            (vec![live(false), away(60, None)], None),
-            (vec![away(999, Some(false)), away(999, Some(true))], Some(Obstacle::Minority)),
-            (vec![away(999, None)], Some(Obstacle::Minority)),
-            (vec![away(1, Some(false)), away(1, Some(false))], None),
-        ] {
-            assert_eq!(obstacle(&peers), expected, "{peers:?}");
+/// Whether the service's instance here is frozen, because its lease is late or lost.
+pub fn is_frozen(cx: &Context, service: ServiceId) -> bool {
+    let holds =
+        locked(&cx.services.stateless.state).claims.get(&service).is_some_and(|claim| claim.holds);
+    holds && valid_lease(cx, service).is_none() && needs_lease(&cx.map_view(), service)
+}
+
+/// Until when the instances here may run, by their ids. That gives a deadline to one that started without a lease,
+/// and takes it from one whose service is not a singleton any more.
+pub(crate) fn deadlines(cx: &Context, now: BootTime) -> Vec<(ServiceId, BootTime)> {
+    let view = cx.map_view();
+    let state = locked(&cx.services.stateless.state);
+    let deadlines = state.own.iter().filter_map(|(id, own)| {
+        let claim = state.claims.get(&own.service)?;
+        if !needs_lease(&view, own.service) {
+            return Some((*id, BootTime::NEVER));
         }
+        let until = cx.leases.holds(claim.lease, claim.epoch, now).filter(|_| claim.holds)?;
+        Some((*id, until))
+    });
+    deadlines.collect()
+}
+
+/// Another node that may still run the singleton, whatever the lease says. One that is reachable has yet to stop
+/// it. One that is not has no deadline for it if its release knows no such lease, or there has been none.
+pub(super) fn rival(cx: &Context, service: ServiceId) -> Option<StoreId> {
+    let view = cx.map_view();
+    let mut nodes = Vec::new();
+    for (node, report) in &locked(&cx.services.stateless.state).peer_reports {
+        nodes.extend(report.runs.iter().any(|runs| runs.service == service).then_some(*node));
     }
+    let is_unfenced = |node| {
+        needs_lease(&view, service)
+            && (lacks(cx, node, Capability::Keeping)
+                || singletons::newest(&view, service).is_none())
+    };
+    nodes
+        .into_iter()
+        .find(|node| !is_removed(&view, *node) && (cx.is_live(*node) || is_unfenced(*node)))
+}
+
+/// Whether an instance of the service may start here, as far as other instances are concerned.
+pub(super) fn may_start(cx: &Context, service: &ServiceSpec) -> bool {
+    let view = cx.map_view();
+    (!is_singleton(&view, service) || rival(cx, service.id).is_none())
+        && (!needs_lease(&view, service.id) || valid_lease(cx, service.id).is_some())
 }

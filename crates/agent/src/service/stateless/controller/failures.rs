@@ -12,6 +12,7 @@ use flocker_records::{local_data, updates};
 
 use super::Controller;
 use crate::context::error::StepError;
+use crate::service::stateless::singleton;
 use crate::state::crashes::Crash;
 use crate::state::stateless::definition;
 
@@ -63,6 +64,10 @@ impl Controller {
         };
         let Some(own) = gone else { return };
         self.cx.services.stateless.note_idle_layer(own.service, self.cx.now());
+        if singleton::is_frozen(&self.cx, own.service) {
+            // The guard has ended it.
+            return;
+        }
         let (cx, view) = (Arc::clone(&self.cx), self.cx.map_view());
         let completes = updates::completes(&view, own.service, exit.how);
         let why = cx.health.oom_kills.explain(exit.how, cx.now());

@@ -1,0 +1,121 @@
+//! The leases of singletons, on nodes whose containers are fakes. No guard holds those, so the simulation and
+//! `tests/hosts/singleton.sh` show that they are frozen.
+
+use std::time::Duration;
+
+use flocker_agent::service::stateless::{executor, singleton};
+use flocker_base::ServiceId;
+use flocker_records::singletons;
+
+use crate::agent::wiring::testing::{TestCluster, TestNode, eventually};
+use crate::engine::Instance;
+
+const BEAT: &str = "services: {beat: {image: beat, restart: always}}";
+
+/// Deploys the singleton, and returns its id and the index of its node.
+async fn deploy(cluster: &TestCluster) -> (ServiceId, usize) {
+    cluster.up(BEAT).await;
+    cluster.settle().await;
+    let (home, _) = cluster.running("beat").await;
+    let id = home.service("beat").id;
+    let is_known = |node: &TestNode| singletons::newest(&node.cx.map_view(), id).is_some();
+    eventually("all know the lease", async || cluster.nodes.iter().all(is_known).then_some(()))
+        .await;
+    home.cx.services.stateless.until_told(&home.cx.live_peers(), Duration::from_secs(60)).await;
+    let index = cluster.nodes.iter().position(|node| node.cx.me == home.cx.me).expect("a node");
+    (id, index)
+}
+
+async fn successor<'a>(cluster: &'a TestCluster, home: &TestNode) -> (&'a TestNode, Instance) {
+    eventually("another node runs it", async || {
+        cluster.instances("beat").await.into_iter().find(|(node, _)| node.cx.me != home.cx.me)
+    })
+    .await
+}
+
+/// The nodes and processes that run it.
+async fn processes(cluster: &TestCluster) -> Vec<(String, u32)> {
+    let all = cluster.instances("beat").await.into_iter();
+    all.map(|(node, instance)| (node.cx.name.to_string(), instance.pid)).collect()
+}
+
+#[tokio::test]
+async fn a_singleton_fails_over_when_its_lease_has_ended_and_does_not_return() {
+    let cluster = TestCluster::with_containers(3).await;
+    let (id, index) = deploy(&cluster).await;
+    let home = &cluster.nodes[index];
+    cluster.cut_off(index);
+    let (node, instance) = successor(&cluster, home).await;
+    assert!(singleton::is_frozen(&home.cx, id));
+    assert!(singleton::valid_lease(&node.cx, id).is_some());
+
+    cluster.heal().await;
+    cluster.settle().await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(processes(&cluster).await, [(node.cx.name.to_string(), instance.pid)]);
+}
+
+#[tokio::test]
+async fn on_two_nodes_a_singleton_keeps_running_and_gets_no_successor() {
+    let cluster = TestCluster::with_containers(2).await;
+    let (id, index) = deploy(&cluster).await;
+    let before = processes(&cluster).await;
+    cluster.isolate(index).await;
+    eventually("the other node says why it waits", async || {
+        let failures = cluster.nodes[1 - index].cx.events.failures_of(id);
+        failures.into_iter().find(|failure| failure.text.contains("unreachable node"))
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert!(singleton::valid_lease(&cluster.nodes[index].cx, id).is_some());
+    assert_eq!(processes(&cluster).await, before);
+}
+
+#[tokio::test]
+async fn on_two_nodes_an_agent_that_stops_hands_over_the_only_vote() {
+    let cluster = TestCluster::with_containers(2).await;
+    let (id, index) = deploy(&cluster).await;
+    let home = &cluster.nodes[index];
+    home.cx.shutting_down.store(true, std::sync::atomic::Ordering::Relaxed);
+    executor::evacuate(&home.cx.shared(), true).await;
+    let lease = singletons::newest(&home.cx.map_view(), id).expect("it has a lease");
+    assert!(!lease.config.members().contains(&home.cx.me), "{lease:?}");
+    cluster.isolate(index).await;
+    let (node, _) = successor(&cluster, home).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(singleton::valid_lease(&node.cx, id).is_some());
+}
+
+#[tokio::test]
+async fn one_of_two_nodes_starts_a_singleton_that_the_other_cannot_know() {
+    let cluster = TestCluster::with_containers(2).await;
+    cluster.isolate(1).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.up(BEAT).await;
+    let (node, _) = cluster.running("beat").await;
+    assert!(singleton::valid_lease(&node.cx, node.service("beat").id).is_some());
+}
+
+#[tokio::test]
+async fn a_running_instance_gets_a_lease_and_gives_it_back_without_a_restart() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    let with_order = |order| {
+        let policy = format!("deploy: {{update_config: {{order: {order}}}}}");
+        format!("services: {{beat: {{image: beat, restart: always, {policy}}}}}")
+    };
+    cluster.up(&with_order("start-first")).await;
+    cluster.settle().await;
+    let (id, before) = (node.service("beat").id, processes(&cluster).await);
+    let holds_any = || node.cx.leases.all().iter().any(|lease| lease.held.is_some());
+    assert!(!holds_any());
+    for (order, has_lease) in [("stop-first", true), ("start-first", false), ("stop-first", true)] {
+        cluster.up(&with_order(order)).await;
+        eventually("the lease follows the policy", async || {
+            let is_valid = singleton::valid_lease(&node.cx, id).is_some();
+            (is_valid == has_lease && holds_any() == has_lease).then_some(())
+        })
+        .await;
+        assert_eq!(processes(&cluster).await, before);
+    }
+}
