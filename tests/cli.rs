@@ -190,6 +190,8 @@ impl Operations for Fake {
                 cut: 0,
                 pause_ms: 87,
                 elapsed_ms: 900,
+                containers: Vec::new(),
+                notes: Vec::new(),
             }),
         }
     }

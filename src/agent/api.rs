@@ -18,9 +18,8 @@ use flocker_base::Name;
 use flocker_gossip::model::ProjectSpec;
 use flocker_moves::migration::pinned;
 use flocker_moves::migration::start::{mounted, resolve_move};
-use flocker_moves::migration::{connections, estimate, promote};
-use flocker_moves::requests::moves::move_service;
-use flocker_moves::requests::placement;
+use flocker_moves::migration::{estimate, promote};
+use flocker_moves::requests::{moves, placement};
 use flocker_plan::deploy;
 use flocker_releases::deployment::rules::Rules;
 use flocker_releases::deployment::{
@@ -255,9 +254,8 @@ impl Operations for AgentOperations {
     }
 
     async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
-        let volume = mounted(&find_service(&self.cx, &request.service)?)?;
         let forecast = self.forecast(request).await?;
-        Ok(MovePreview { forecast, connections: connections::of_master(&self.cx, volume).await })
+        Box::pin(moves::preview(&self.cx, forecast)).await
     }
 
     async fn move_service(
@@ -265,7 +263,7 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        move_service(&self.cx.moves, request, (false, None), &progress).await
+        moves::move_by_hand(&self.cx.moves, request, false, &progress).await
     }
 
     async fn force_move(
@@ -273,7 +271,7 @@ impl Operations for AgentOperations {
         request: MoveRequest,
         progress: mpsc::Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
-        move_service(&self.cx.moves, request, (true, None), &progress).await
+        moves::move_by_hand(&self.cx.moves, request, true, &progress).await
     }
 
     async fn placement(

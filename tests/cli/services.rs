@@ -92,13 +92,14 @@ pub(crate) fn service(
         }
         ServiceRequest::Await { services, within_ms } => (services, format!("within {within_ms}")),
         ServiceRequest::Restart { service } => (vec![service], "restarted".to_owned()),
+        ServiceRequest::PlanRestart { service } => (vec![service], "planned".to_owned()),
         ServiceRequest::Stop { service } => (vec![service], "stopped".to_owned()),
         ServiceRequest::Start { service } => (vec![service], "started".to_owned()),
         ServiceRequest::Scale { service, instances } => {
             (vec![service], format!("{instances} answer"))
         }
     };
-    Ok(ServiceReply::Changed(ServiceChanged { services, text }))
+    Ok(ServiceReply::Changed(ServiceChanged::new(services, text)))
 }
 
 /// A log of three lines; a command that repeats its input, complains and ends with 42.

@@ -40,6 +40,7 @@ pub async fn service_request(cx: &Context, request: &ServiceRequest) -> Result<(
             (service, None)
         }
         ServiceRequest::Show { .. }
+        | ServiceRequest::PlanRestart { .. }
         | ServiceRequest::Stats { .. }
         | ServiceRequest::Await { .. } => {
             return Ok(());

@@ -10,6 +10,7 @@
 //! | `history` | copies earlier snapshots and branches to the replicas that lack them |
 //! | `diagnosis` | the reports of the nodes, and the status that is built from them |
 //! | `admission` | keeps single commands away from a project that an operation has |
+//! | `prediction` | the containers that an operation stops and starts |
 //! | `catalog`, `network`, `secrets` | reading snapshots; the network between containers; setting secrets |
 //! | `context` | [`context::Context`], and the queries and checks that several features share |
 //! | `state` | what the tasks share, apart from the tasks |
@@ -19,7 +20,7 @@
 //! A module may import only from the lines below its own. Modules on one line are independent.
 //!
 //! ```layers
-//! admission diagnosis
+//! admission diagnosis prediction
 //! volume
 //! history service
 //! catalog network secrets
@@ -39,6 +40,7 @@ pub mod history;
 pub mod names;
 pub mod network;
 pub mod node;
+pub mod prediction;
 pub mod rpc;
 pub mod secrets;
 pub mod service;

@@ -24,9 +24,9 @@ pub use flocker_documents::{
     AddressList, AddressRequest, AddressSettings, AddressStatus, ApiError, AttachRequest, AttachTo,
     Attention, Availability, BackupRepository, BackupStatus, BranchEntry, BranchList, BranchStatus,
     BundleReply, BundleRequest, Change, ChangeKind, ChangedRecord, CloneSource, ClusterNames,
-    ClusterStatus, ConflictList, ConnectionGroup, ConnectionOutcome, CopyCheck, DeployReply,
-    DeployRequest, Destination, DiffReport, DownReason, DownRequest, EntryKind, Envelope,
-    ErrorCode, EventEntry, EventList, EventQuery, ExportEvent, ExportRequest, Exported,
+    ClusterStatus, ConflictList, ConnectionGroup, ConnectionOutcome, ContainerChange, CopyCheck,
+    DeployReply, DeployRequest, Destination, DiffReport, DownReason, DownRequest, EntryKind,
+    Envelope, ErrorCode, EventEntry, EventList, EventQuery, ExportEvent, ExportRequest, Exported,
     FieldChange, FieldConflict, FieldValue, FileChange, FileEntry, FilePath, FileRequest, Forecast,
     HttpsHost, HttpsRequest, HttpsSettings, HttpsStatus, InstanceStats, InstanceStatus, Listing,
     Liveness, LocalData, LocalDataList, LogDirectory, MapReply, MapRequest, MarkRequest, MoveEvent,
@@ -259,7 +259,8 @@ pub trait Operations: TokenOperations + NodeOperations {
 
     /// The same, with what would become of the open connections.
     async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
-        Ok(MovePreview { forecast: self.forecast(request).await?, connections: None })
+        let forecast = self.forecast(request).await?;
+        Ok(MovePreview { forecast, connections: None, containers: Vec::new(), notes: Vec::new() })
     }
 
     /// Cordons or drains nodes, or rebalances services. Progress is reported as in a move.

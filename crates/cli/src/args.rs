@@ -390,10 +390,10 @@ pub(crate) struct Move {
     /// The destination region; its best node is chosen.
     #[arg(long, value_name = "REGION")]
     pub(super) region: Option<Name>,
-    /// Only estimate the pause, and show what would happen to open connections.
+    /// Only estimate the pause, and show what would happen to containers and open connections.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Abort requests and transactions that do not finish in time.
+    /// Abort requests and transactions that do not finish in time, and let two members of a database share a node.
     #[arg(long)]
     pub(super) force: bool,
 }

@@ -295,7 +295,7 @@ pub(crate) async fn service(context: &Context, args: &args::Service) -> Result<(
         args::Service::Logs(args) => services::logs(context, args).await,
         args::Service::Exec(args) => services::exec(context, args).await,
         args::Service::Stats(args) => services::stats(context, args).await,
-        args::Service::Restart(one) => services::restart(context, one).await,
+        args::Service::Restart { one, dry_run } => services::restart(context, one, *dry_run).await,
         args::Service::Replace(args) => replace::run(context, args).await,
         args::Service::Stop(one) => services::stop(context, one).await,
         args::Service::Start(one) => services::start(context, one).await,

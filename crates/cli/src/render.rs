@@ -6,8 +6,8 @@
 use std::fmt::Write as _;
 
 use flocker_api::{
-    ChangeKind, ChangedRecord, DeployReply, EventList, Forecast, MoveReport, Progress, Promoted,
-    Removed, StepState,
+    ChangeKind, ChangedRecord, ContainerChange, DeployReply, EventList, Forecast, MoveReport,
+    Progress, Promoted, Removed, StepState,
 };
 use flocker_protocol::style::Style;
 
@@ -70,6 +70,31 @@ pub fn changes(reply: &DeployReply) -> String {
     text
 }
 
+/// The containers that an operation stops, starts and restarts: a line for each service, action and node.
+#[must_use]
+pub fn containers(changes: &[ContainerChange]) -> String {
+    let mut lines = Vec::new();
+    for ContainerChange { service, node, stops, starts } in changes {
+        let restarts = *stops.min(starts);
+        let counts =
+            [("stop", stops - restarts), ("start", starts - restarts), ("restart", restarts)];
+        for (order, (verb, count)) in counts.into_iter().enumerate() {
+            lines.extend((count > 0).then_some((service, order, verb, node, count)));
+        }
+    }
+    lines.sort_unstable();
+    let mut text = String::new();
+    for (service, _, verb, node, count) in lines {
+        let count = if count == 1 { String::new() } else { format!(" ({count} containers)") };
+        let _ = writeln!(text, "{verb:<7}  {service} on {node}{count}");
+    }
+    text
+}
+
+fn notes(notes: &[String]) -> String {
+    notes.iter().map(|note| format!("note: {}\n", values::clean(note))).collect()
+}
+
 /// A step of a move, as a line.
 #[must_use]
 pub fn step(step: &Progress, style: &Style) -> String {
@@ -111,8 +136,9 @@ pub fn moved(report: &MoveReport) -> String {
         0 => String::new(),
         cut => format!(" ({cut} aborted at the deadline)"),
     };
+    let effects = containers(&report.containers) + &notes(&report.notes);
     format!(
-        "{} moved from {} to {} in {} (epoch {}); requests were held for at most {}{ended}{cut}\n",
+        "{effects}{} moved from {} to {} in {} (epoch {}); requests were held for at most {}{ended}{cut}\n",
         report.service,
         report.from,
         report.to,
@@ -158,7 +184,8 @@ pub fn forecast(found: &Forecast) -> String {
 pub fn move_preview(preview: &flocker_api::MovePreview) -> String {
     use flocker_api::ConnectionOutcome::{Awaited, Carried};
     let mut text = forecast(&preview.forecast);
-    let Some(groups) = &preview.connections else { return text };
+    let effects = containers(&preview.containers) + &notes(&preview.notes);
+    let Some(groups) = &preview.connections else { return text + &effects };
     text += if groups.is_empty() { "  no open connections\n" } else { "  open connections\n" };
     for group in groups {
         let outcome = match group.outcome {
@@ -170,7 +197,7 @@ pub fn move_preview(preview: &flocker_api::MovePreview) -> String {
             (group.count, &group.protocol, &group.service, &group.reason);
         let _ = writeln!(text, "    {count} {outcome}: {protocol} to {service} ({reason})");
     }
-    text
+    text + &effects
 }
 
 /// What a removal did.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Schema;
 use crate::requests::Forecast;
+use crate::{ContainerChange, Schema};
 
 /// What happens to a connection during a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -60,6 +60,12 @@ pub struct MovePreview {
     /// `None` if the master runs release 0.1.
     #[serde(default)]
     pub connections: Option<Vec<ConnectionGroup>>,
+    /// The containers that are stopped or started, also in the background.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
+    /// Further explanations, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 impl Schema for MovePreview {

@@ -17,6 +17,7 @@ mod backups;
 pub mod bundles;
 pub mod conflicts;
 mod connections;
+mod containers;
 #[allow(missing_docs, reason = "flocker-api does not re-export it")]
 pub mod directives;
 pub mod dns;
@@ -63,6 +64,7 @@ pub use conflicts::{
     PendingList, QuarantineList, QuarantinedRecord, Settled, UnreadableRecord,
 };
 pub use connections::{ConnectionGroup, ConnectionOutcome, MovePreview};
+pub use containers::ContainerChange;
 pub use error::{ApiError, ErrorCode};
 pub use events::{EventEntry, EventList, EventQuery};
 pub use export::{ExportEvent, ExportRequest, Exported};

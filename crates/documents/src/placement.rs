@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 pub use flocker_model::{Availability, RebalanceMode};
 
 use super::Schema;
+use super::containers::ContainerChange;
 use super::error::ApiError;
 use super::requests::Progress;
 
@@ -24,6 +25,11 @@ pub enum PlacementRequest {
     },
     /// Sets the cluster's mode.
     SetMode(RebalanceMode),
+    /// Lists the containers that an upgrade would stop and start, and changes nothing.
+    PlanUpgrade {
+        /// The nodes' names or ids, in the order of their upgrades.
+        nodes: Vec<String>,
+    },
 }
 
 /// Sets the availability of nodes.
@@ -58,6 +64,9 @@ pub struct PlacementReport {
     pub obstacles: Vec<String>,
     /// Further explanations.
     pub notes: Vec<String>,
+    /// The containers that are stopped or started, also in the background.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
 }
 
 impl Schema for PlacementReport {

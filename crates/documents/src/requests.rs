@@ -6,6 +6,7 @@ use flocker_base::{Epoch, Name};
 use serde::{Deserialize, Serialize};
 
 use super::Schema;
+use super::containers::ContainerChange;
 use super::error::ApiError;
 use super::status::{ServiceStatus, VolumeStatus};
 use flocker_manifest::Deployment;
@@ -237,6 +238,12 @@ pub struct MoveReport {
     /// Of these, how many had come to no end by the deadline, and were cut.
     #[serde(default)]
     pub cut: usize,
+    /// The containers that are stopped or started, also in the background.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
+    /// Further explanations, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The agent's version and build.

@@ -4,6 +4,7 @@ use flocker_base::{Name, WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::Schema;
+use super::containers::ContainerChange;
 use super::error::ApiError;
 use super::requests::{ChangeKind, ChangedRecord, Progress};
 use super::status::{ServiceStatus, VolumeStatus};
@@ -20,6 +21,11 @@ pub enum ServiceRequest {
     },
     /// Restart a service in place.
     Restart {
+        /// The service.
+        service: Name,
+    },
+    /// Say what a restart would do, and change nothing.
+    PlanRestart {
         /// The service.
         service: Name,
     },
@@ -178,6 +184,17 @@ pub struct ServiceChanged {
     pub services: Vec<Name>,
     /// A one-sentence summary of the result.
     pub text: String,
+    /// The containers that a restart or a rollback stops or starts, also in the background.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
+}
+
+impl ServiceChanged {
+    /// A result that names no containers.
+    #[must_use]
+    pub const fn new(services: Vec<Name>, text: String) -> Self {
+        Self { services, text, containers: Vec::new() }
+    }
 }
 
 impl Schema for ServiceChanged {

@@ -7,6 +7,7 @@ use flocker_base::{Head, Name, VolumeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::Schema;
+use super::containers::ContainerChange;
 use super::error::ApiError;
 use super::requests::Progress;
 use flocker_manifest::PolicyDraft;
@@ -450,6 +451,9 @@ pub struct VolumeChanged {
     /// Whether this was a dry run, which changes nothing.
     #[serde(default)]
     pub dry_run: bool,
+    /// The containers that are stopped or started, also in the background.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
 }
 
 impl Schema for VolumeChanged {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flocker_api::Schema;
+use flocker_api::{ContainerChange, Schema};
 use flocker_base::{Name, VolumeId, WallTime};
 use flocker_documents::isolation::Restrictions;
 use flocker_replicate::Guid;
@@ -263,6 +263,8 @@ pub struct Restored {
     /// For each project whose data was replaced, the command that returns to the state before.
     #[serde(default)]
     pub undo: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
 }
 
 /// The state to which a project returns.

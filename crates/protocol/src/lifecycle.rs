@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use flocker_api::{ApiError, ServiceState};
+use flocker_api::{ApiError, ContainerChange, ServiceState};
 use flocker_base::Name;
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ const MAX_REQUESTS: usize = 16;
 
 pub type Definitions = BTreeMap<Name, Definition>;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Lifecycle {
     pub project: Name,
     pub verb: Verb,
@@ -26,6 +26,13 @@ pub struct Lifecycle {
     pub services: Vec<Name>,
     /// The time for each batch.
     pub timeout_ms: Option<u64>,
+}
+
+/// What a restart has changed, or would.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Restarted {
+    pub services: Vec<Name>,
+    pub containers: Vec<ContainerChange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

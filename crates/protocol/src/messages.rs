@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{BackupCommand, BackupRequest};
 use crate::compose::{Stopped, Survey};
-use crate::lifecycle::Lifecycle;
+use crate::lifecycle::{Lifecycle, Restarted};
 use crate::pairs::{Copies, CopiesOf, FromReplica};
 use crate::releases::{Rollback, RolledBack, ServicePlan};
 use crate::reply::{Outcome, Reply, newtype};
@@ -105,6 +105,13 @@ pub enum Request {
     FromReplica(FromReplica, Reply<VolumeChanged>),
     #[serde(with = "newtype")]
     PlanServiceRollback(flocker_api::RollbackRequest, Reply<ServicePlan>),
+    /// Like [`Self::Lifecycle`], with a dry run and the containers.
+    Restart {
+        change: Lifecycle,
+        is_plan: bool,
+        #[serde(skip)]
+        reply: Reply<Restarted>,
+    },
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

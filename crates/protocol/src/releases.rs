@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use flocker_api::{ApiError, Schema};
+use flocker_api::{ApiError, ContainerChange, Schema};
 use flocker_base::{Name, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,8 @@ pub struct ServicePlan {
     /// The settings and secrets that change.
     pub changes: Vec<String>,
     pub volumes: Vec<VolumeFate>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
 }
 
 impl Schema for ServicePlan {
@@ -89,6 +91,8 @@ pub struct RolledBack {
     /// Empty without data.
     #[serde(default)]
     pub volumes: Vec<VolumeFate>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerChange>,
 }
 
 impl Schema for RolledBack {

@@ -13,6 +13,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use flocker_api::ApiError;
+use flocker_base::Name;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -25,6 +26,17 @@ pub struct Reply<T>(PhantomData<fn(T) -> T>);
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Encoded(Value);
+
+impl Encoded {
+    /// Keeps those entries of the reply's field `containers` whose service this accepts.
+    pub fn retain_containers(&mut self, accepts: impl Fn(&Name) -> bool) {
+        if let Some(Value::Array(changes)) = self.0.get_mut("containers") {
+            changes.retain(|change| {
+                Name::deserialize(&change["service"]).is_ok_and(|it| accepts(&it))
+            });
+        }
+    }
+}
 
 /// How a request or command has ended.
 pub type Outcome = Result<Encoded, ApiError>;

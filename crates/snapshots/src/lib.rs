@@ -32,5 +32,6 @@ pub fn changed(volume: &Name, text: String) -> VolumeChanged {
         kept: None,
         warnings: Vec::new(),
         dry_run: false,
+        containers: Vec::new(),
     }
 }

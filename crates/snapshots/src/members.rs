@@ -48,9 +48,7 @@ pub(crate) async fn roll_back(
     }
     if dry_run {
         let what = listed(&members, &volume.name);
-        let restarts =
-            cx.service_of(volume.id).map_or("", |_| "; the group's services would be restarted");
-        let text = format!("{what} would be rolled back to {}{restarts}", found.describe());
+        let text = format!("{what} would be rolled back to {}", found.describe());
         let snapshot = Some(selector::id(&known.info.guid));
         return Ok(found.annotate(VolumeChanged {
             dry_run,

@@ -25,6 +25,7 @@ use flocker_replicate::{BackendError, FolderTree, Guid, tree};
 use crate::changed;
 use crate::operations::{StepReporter, blocking, leads, spec};
 use crate::sqlite::{self, Content};
+use crate::volumes::with_containers;
 
 /// Time for a service to serve again after its files were replaced.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -157,22 +158,31 @@ pub async fn path(
         let hint = format!("restore {}, which brings its journals", tree::shown(database));
         return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
     }
-    let mut must_stop = content != Content::Other;
-    must_stop |= log_directory::split_off(cx, volume.id)
-        .await
-        .is_some_and(|log| log.starts_with(OsStr::from_bytes(&path)));
-    for service in cx.services_of(volume.id) {
-        let sources = mount_sources(cx, &service).await;
-        must_stop |= sources.iter().any(|source| source.starts_with(OsStr::from_bytes(&path)));
-    }
+    let must_stop = stops_services(cx, volume.id, &path, &content).await;
     let what = format!("restore {} in {}", tree::shown(&path), volume.name);
     let change = |permit| copy(cx, &volume, from, (path, content), must_stop, permit);
     if must_stop {
-        return while_stopped(cx, &volume, what, true, told, change).await;
+        let work = Box::pin(while_stopped(cx, &volume, what, true, told, change));
+        return with_containers(cx, volume.id, work).await;
     }
     let (permit, _) = gate::wait(cx, Intent::RestoreFiles, volume.id).await?;
     told.step("restore", "copying files from the snapshot");
     change(permit).await
+}
+
+/// Whether a volume's services must stop while this path is restored.
+pub(crate) async fn stops_services(
+    cx: &Context,
+    volume: VolumeId,
+    path: &[u8],
+    content: &Content,
+) -> bool {
+    let mut mounted = Vec::from_iter(log_directory::split_off(cx, volume).await);
+    for service in cx.services_of(volume) {
+        mounted.extend(mount_sources(cx, &service).await);
+    }
+    *content != Content::Other
+        || mounted.iter().any(|source| source.starts_with(OsStr::from_bytes(path)))
 }
 
 /// Opens the snapshot, and looks at the path there and in the live volume.
@@ -186,7 +196,7 @@ async fn classify(
         let saved = open()?;
         let live =
             FolderTree::new(&backend.live(volume)?.ok_or(BackendError::NotWritable(volume))?)?;
-        let content = sqlite::classify([&*saved, &live], &path)?;
+        let content = sqlite::classify(&[&*saved, &live], &path)?;
         Ok((open, content))
     })
     .await

@@ -19,9 +19,9 @@ pub(crate) enum Content {
 }
 
 /// What a path is in the snapshot, or else in the live volume.
-pub(crate) fn classify(trees: [&dyn Tree; 2], path: &[u8]) -> Result<Content, BackendError> {
+pub(crate) fn classify(trees: &[&dyn Tree], path: &[u8]) -> Result<Content, BackendError> {
     let database = JOURNAL_SUFFIXES.iter().find_map(|end| path.strip_suffix(end.as_bytes()));
-    for tree in trees {
+    for &tree in trees {
         if is_database(tree, path)? {
             return Ok(Content::Database);
         } else if let Some(database) = database
@@ -119,7 +119,7 @@ mod tests {
             ("text.db", Content::Other),
             ("travel-journal", Content::Other),
         ] {
-            let found = classify([&trees[0], &trees[1]], path.as_bytes()).unwrap();
+            let found = classify(&[&trees[0], &trees[1]], path.as_bytes()).unwrap();
             assert_eq!(found, expected, "{path}");
         }
     }

@@ -10,13 +10,14 @@ use flocker_agent::catalog::selector::{self, Catalog, Known, id};
 use flocker_agent::context::Context;
 use flocker_agent::context::lookup::{find_volume, master};
 use flocker_agent::context::master_loss::MasterWatch;
+use flocker_agent::prediction;
 use flocker_agent::rpc::{Inventory, SnapshotCommand};
 use flocker_api::{
     ApiError, BranchEntry, BranchList, ErrorCode, FilePath, Progress, SnapshotEntry, SnapshotList,
     VolumeChanged, VolumeCopy, VolumeDetails,
 };
 use flocker_base::clock::millis;
-use flocker_base::{Name, StoreId};
+use flocker_base::{Name, StoreId, VolumeId};
 use flocker_gossip::map::Listed;
 use flocker_gossip::model::{VolumePolicy, VolumeSpec};
 use flocker_manifest::{PolicyDraft, policy};
@@ -26,7 +27,8 @@ use flocker_replicate::{Guid, tree};
 use tokio::sync::mpsc;
 
 use crate::context::SnapshotContext;
-use crate::{changed, members, operations, trash};
+use crate::restore::stops_services;
+use crate::{changed, members, operations, sqlite, trash};
 
 /// Most volumes made of one snapshot at a time.
 const MAX_CLONES: usize = 100;
@@ -46,6 +48,16 @@ pub async fn rollback_members(
         return rollback_whole(cx, volume, &found, dry_run, progress).await;
     }
     members::roll_back(cx, &found, members, dry_run, progress).await
+}
+
+/// Adds the containers to the plan or the result of `work`, which sets the data of a volume back.
+pub async fn with_containers(
+    cx: &Context,
+    volume: VolumeId,
+    work: impl Future<Output = Result<VolumeChanged, ApiError>>,
+) -> Result<VolumeChanged, ApiError> {
+    let containers = Box::pin(prediction::of_replaced_data(cx, volume)).await;
+    Ok(VolumeChanged { containers, ..work.await? })
 }
 
 pub fn fits(wanted: &VolumePolicy) -> Result<(), ApiError> {
@@ -168,9 +180,19 @@ async fn restore_path(
     if let Some(member) =
         member.filter(|own| groups::members(&cx.map_view(), volume).contains_key(own))
     {
-        return members::roll_back(cx, &found, vec![member], dry_run, progress).await;
+        let work = Box::pin(members::roll_back(cx, &found, vec![member], dry_run, progress));
+        return with_containers(cx, volume, work).await;
     }
     if dry_run {
+        let mut containers = Vec::new();
+        if into.is_none() {
+            let asked = path.clone();
+            let content =
+                with_tree(cx, &found, move |tree| sqlite::classify(&[tree], &asked)).await?;
+            if stops_services(cx, volume, &path, &content).await {
+                containers = Box::pin(prediction::of_replaced_data(cx, volume)).await;
+            }
+        }
         let what = if info.is_folder() { "the directory" } else { "the file" };
         let text = match into {
             Some(into) => format!(
@@ -184,7 +206,7 @@ async fn restore_path(
                 found.describe()
             ),
         };
-        return Ok(found.annotate(VolumeChanged { dry_run, ..changed(&name, text) }));
+        return Ok(found.annotate(VolumeChanged { dry_run, containers, ..changed(&name, text) }));
     }
     if path.is_empty() {
         let text = "to restore a whole volume, roll it back";
@@ -210,7 +232,8 @@ pub async fn rollback(
     let snapshot = id(&found.snapshot.info.guid);
     let advice =
         format!("to continue: flocker snapshot rollback /{} {snapshot}", found.volume.name);
-    match rollback_whole(cx, volume, &found, dry_run, progress).await {
+    let work = Box::pin(rollback_whole(cx, volume, &found, dry_run, progress));
+    match with_containers(cx, found.volume.id, work).await {
         Err(error) => Err(masters.advise(cx, error, &advice).await),
         done => done,
     }
@@ -236,10 +259,7 @@ async fn rollback_whole(
             .hint(format!("clone it instead: flocker volume clone {volume}@{name} NEWNAME")));
     }
     if dry_run {
-        let service = cx.service_of(id);
-        let stops =
-            service.map_or_else(String::new, |s| format!("; {} would be restarted", s.name));
-        let text = format!("volume {volume} would be rolled back to {}{stops}", found.describe());
+        let text = format!("volume {volume} would be rolled back to {}", found.describe());
         let snapshot = Some(selector::id(&found.snapshot.info.guid));
         return Ok(found.annotate(VolumeChanged { dry_run, snapshot, ..changed(volume, text) }));
     }

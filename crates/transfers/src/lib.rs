@@ -23,7 +23,7 @@ use flocker_api::{ApiError, Duplex, ErrorCode, Progress, StepState, VolumeChange
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, Name, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
-use flocker_protocol::lifecycle::Lifecycle;
+use flocker_protocol::lifecycle::{Lifecycle, Restarted, Verb};
 use flocker_protocol::link::{self, Link, Signaller};
 use flocker_protocol::messages::{Command, Request, Signal, UNKNOWN_REQUEST};
 use flocker_protocol::pairs::FromReplica;
@@ -132,7 +132,7 @@ pub trait Gate: Send {
     fn admit<'a>(&'a mut self, request: &'a mut Request) -> BoxFuture<'a, Result<(), ApiError>>;
 
     /// It may hide what the caller may not see.
-    fn end(&mut self, error: Option<&mut ApiError>);
+    fn end(&mut self, outcome: &mut Outcome);
 }
 
 /// Serves one request of the command line.
@@ -169,7 +169,7 @@ pub async fn serve(
         Ok(_) => Err(ApiError::new(ErrorCode::Usage, UNKNOWN_REQUEST)
             .hint("the CLI and agent versions may differ: see 'flocker version'")),
     };
-    gate.end(outcome.as_mut().err());
+    gate.end(&mut outcome);
     let Coordinator { cx, links, tasks, user, .. } = coordinator;
     let closing = async move {
         user.signals
@@ -219,7 +219,13 @@ impl Coordinator {
                 Arc::clone(&self.cx.backups).coordinate(self, request).await
             }
             Request::Lifecycle(request, reply) => {
-                reply.encode(Box::pin(self.lifecycle(&request)).await?)
+                reply.encode(Box::pin(self.lifecycle(&request)).await?.services)
+            }
+            Request::Restart { change, is_plan: true, reply } => {
+                reply.encode(Box::pin(lifecycle::preview(&self.cx, &change)).await?)
+            }
+            Request::Restart { change, reply, .. } => {
+                reply.encode(Box::pin(self.lifecycle(&change)).await?)
             }
             Request::Copies(of, reply) => {
                 reply.encode(Box::pin(pairs::copies(&self.cx, &of)).await?)
@@ -243,11 +249,18 @@ impl Coordinator {
         }
     }
 
-    async fn lifecycle(&self, request: &Lifecycle) -> Result<Vec<Name>, ApiError> {
+    async fn lifecycle(&self, request: &Lifecycle) -> Result<Restarted, ApiError> {
         let operation = unless(self.abandoned.clone(), lifecycle::begin(&self.cx, request)).await?;
         let (steps, mut reported) = mpsc::channel(64);
         let working = async {
-            let work = lifecycle::run(&self.cx, &operation, request, steps);
+            let work = Box::pin(async {
+                let mut done = Restarted::default();
+                if request.verb == Verb::Restart {
+                    done = lifecycle::preview(&self.cx, request).await?;
+                }
+                done.services = lifecycle::run(&self.cx, &operation, request, steps).await?;
+                Ok::<_, ApiError>(done)
+            });
             let result = unless(self.interrupted.clone(), work).await;
             operation.end(result).await
         };

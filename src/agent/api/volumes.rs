@@ -23,7 +23,7 @@ use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::export::write_out;
 use flocker_snapshots::volumes::{
     branches, clone, details, fits, report, restore, rollback, rollback_members, set, snapshot_now,
-    snapshots,
+    snapshots, with_containers,
 };
 use flocker_snapshots::{changed, delete, mount, naming, operations, trash};
 use tokio::sync::mpsc;
@@ -160,8 +160,9 @@ pub(crate) async fn edit(
             if !dry_run {
                 admission::volume(cx, &volume).await?;
             }
-            group_with(&volume, &member)?;
-            rollback_members(cx, &volume, vec![member], &snapshot, dry_run, progress).await
+            let id = group_with(&volume, &member)?.id;
+            let work = rollback_members(cx, &volume, vec![member], &snapshot, dry_run, progress);
+            with_containers(cx, id, Box::pin(work)).await
         }
         VolumeEdit::RemoveMember { volume, member, dry_run } => {
             let subject = admission::subject_of_volume(cx, &volume).await;

@@ -4,6 +4,7 @@ mod history;
 mod host_paths;
 mod migration;
 mod placement;
+mod plans;
 mod prepare;
 mod relief;
 mod replace;

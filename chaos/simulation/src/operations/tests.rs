@@ -22,7 +22,8 @@ map pending: pending ls; map drop-pending: pending drop; moves: move; moves/forc
 network/trust: network trust;
 nodes/label: node label; nodes/remove: node rm; notifications list: notify ls; notifications add: notify add;
 notifications remove: notify rm; notifications test: notify test; placement mark: node drain;
-placement rebalance: rebalance; placement set-mode: rebalance; plan: Flocker 1 files; projects: deploy;
+placement rebalance: rebalance; placement set-mode: rebalance; placement plan-upgrade: upgrade;
+services plan-restart: service restart; plan: Flocker 1 files; projects: deploy;
 projects/down: down; promotions: volume promote; promotions/empty: volume promote;
 replacements: service replace; revisions: rollback;
 rollbacks: rollback; routes add: route add; routes remove: route rm; secrets list: secret ls; secrets set: secret set;

@@ -40,7 +40,7 @@ const ROUTES: &[(&str, &str, &[&str])] = &[
     ("/v1/nodes/label", "node label", &[]),
     ("/v1/nodes/remove", "node rm", &[]),
     ("/v1/notifications", "notify", &["list"]),
-    ("/v1/placement", "placement", &[]),
+    ("/v1/placement", "placement", &["plan-upgrade"]),
     ("/v1/plan", "deploy", &["*"]),
     ("/v1/projects", "deploy", &[]),
     ("/v1/projects/down", "down", &[]),
@@ -51,7 +51,7 @@ const ROUTES: &[(&str, &str, &[&str])] = &[
     ("/v1/rollbacks", "rollback", &[]),
     ("/v1/routes", "route", &[]),
     ("/v1/secrets", "secret", &["list"]),
-    ("/v1/services", "service", &["show", "stats", "await"]),
+    ("/v1/services", "service", &["show", "stats", "await", "plan-restart"]),
     ("/v1/services/{name}", "service rm", &[]),
     ("/v1/sessions", "session", &[]),
     ("/v1/tokens", "token create", &[]),
@@ -248,7 +248,8 @@ pub fn transfer(request: &messages::Request, owners: &Owners) -> Option<(Descrip
         Request::RestorePoint(PointRequest::Remove { project, name, .. }, _) => {
             description(&format!("snapshot rm {name}"), Some(project))
         }
-        Request::Lifecycle(change, _) => description(
+        Request::Restart { is_plan: true, .. } => None,
+        Request::Lifecycle(change, _) | Request::Restart { change, .. } => description(
             &format!("{}{}", change.verb.word(), list(&change.services)),
             Some(&change.project),
         ),

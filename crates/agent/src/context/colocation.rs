@@ -92,10 +92,18 @@ pub fn all(cx: &Context) -> Arc<Colocations> {
     if let Some((_, known)) = cache.as_ref().filter(|(seen, _)| Arc::ptr_eq(seen, &view)) {
         return Arc::clone(known);
     }
-    let marked = view.projects().filter(|project| TOGETHER.contains(&view, &project.name));
-    let found = Arc::new(Colocations::new(&view, marked.map(|project| read(&view, project))));
+    let found = of(cx, &view);
     *cache = Some((view, Arc::clone(&found)));
     found
+}
+
+/// The same for any state of the map.
+pub(crate) fn of(cx: &Context, view: &MapView) -> Arc<Colocations> {
+    if !is_supported(cx) {
+        return Arc::default();
+    }
+    let marked = view.projects().filter(|project| TOGETHER.contains(view, &project.name));
+    Arc::new(Colocations::new(view, marked.map(|project| read(view, project))))
 }
 
 /// The projects that are spread only because an earlier release placed them.

@@ -97,6 +97,8 @@ impl Operations for Fake {
             ended: 0,
             cut: 0,
             elapsed_ms: 34,
+            containers: Vec::new(),
+            notes: Vec::new(),
         })
     }
 

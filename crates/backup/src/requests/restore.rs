@@ -28,6 +28,7 @@ use flocker_transfers::{master, unless};
 use serde::{Deserialize, Serialize};
 
 mod checks;
+mod containers;
 mod data;
 mod release;
 
@@ -200,12 +201,15 @@ impl Coordinator<'_> {
         checks::require_feasible(&cx, &task, &plan)?;
         self.user.warn(std::mem::take(&mut plan.warnings)).await;
         if request.is_plan {
-            return Ok(Restored { is_plan: true, ..plan.report });
+            let prediction = Box::pin(containers::of_data(&cx, &task, &plan)).await?;
+            let containers = containers::with_definitions(prediction, &plan);
+            return Ok(Restored { is_plan: true, containers, ..plan.report });
         }
         let op = operation::begin(&cx, task.subject(&cx), Kind::Restore, task.command()).await?;
         // It may have waited for a deployment.
         let mut plan = checks::make_plan(&cx, &task)?;
         checks::require_permission(&cx, request, &plan).await?;
+        let prediction = Box::pin(containers::of_data(&cx, &task, &plan)).await?;
         let chosen = &task.choice.backups;
         op.set_parameters(&Parameters {
             sealed: seal(&cx, request)?,
@@ -228,6 +232,7 @@ impl Coordinator<'_> {
                 .await
                 .map_err(|error| with_hint(error, "the restore is half done: repeat it"))?;
         }
+        plan.report.containers = containers::with_definitions(prediction, &plan);
         let ready = unless(self.transfer.abandoned.clone(), self.await_restored(&plan)).await;
         ready.map_err(|error| with_hint(error, "the data and the definitions are restored"))?;
         for project in data::replaced_projects(&cx, &task, &plan) {

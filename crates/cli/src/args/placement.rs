@@ -9,6 +9,9 @@ pub(crate) struct Nodes {
     /// The nodes' names or ids.
     #[arg(value_name = "NODE", required = true, value_parser = node)]
     pub(crate) nodes: Vec<String>,
+    /// List the moves, the containers that would stop or start, and the obstacles. Change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Args)]
@@ -21,14 +24,11 @@ pub(crate) struct Drain {
     /// Drain even if some services cannot move; those keep running where they are.
     #[arg(long)]
     pub(crate) partial: bool,
-    /// List the moves and obstacles, and change nothing.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Rebalance {
-    /// List the moves, and change nothing.
+    /// List the moves and the containers that would stop or start, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Only set how nodes react to pressure: off, advise or auto.

@@ -44,7 +44,13 @@ pub(crate) enum Compose {
     Stop(Services),
     /// Restart a project's services, one at a time.
     #[command(after_long_help = help::of_services("restart"))]
-    Restart(Services),
+    Restart {
+        #[command(flatten)]
+        services: Services,
+        /// List the containers that would stop or start, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Pull a project's images, for its next deployment.
     #[command(after_long_help = help::of_services("pull"))]
     Pull(Pull),

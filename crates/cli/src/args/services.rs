@@ -136,9 +136,15 @@ pub(crate) enum Service {
     /// Show the resource usage of services.
     #[command(long_about = help::SERVICE_STATS, after_long_help = help::service_stats())]
     Stats(Stats),
-    /// Restart a service on the same node.
+    /// Restart a service.
     #[command(long_about = help::SERVICE_RESTART, after_long_help = help::service_restart())]
-    Restart(One),
+    Restart {
+        #[command(flatten)]
+        one: One,
+        /// List the containers that would stop or start, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Replace a member of a database cluster whose node is gone for good.
     #[command(after_long_help = help::service_replace())]
     Replace(Replace),

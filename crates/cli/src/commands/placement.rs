@@ -19,7 +19,7 @@ pub(crate) async fn drain(context: &Context, args: &Drain) -> Result<(), Ended> 
     let request = MarkRequest {
         nodes: args.nodes.nodes.clone(),
         availability: if args.for_removal { Availability::Retired } else { Availability::Drained },
-        dry_run: args.dry_run,
+        dry_run: args.nodes.dry_run,
         partial: args.partial,
         // The agent gives up first, so that it can say what is left.
         within_ms: millis(timeout.saturating_sub(Duration::from_secs(3).min(timeout / 2))),
@@ -33,7 +33,8 @@ pub(crate) async fn mark(
     availability: Availability,
 ) -> Result<(), Ended> {
     let nodes = args.nodes.clone();
-    let request = MarkRequest { nodes, availability, dry_run: false, partial: false, within_ms: 0 };
+    let request =
+        MarkRequest { nodes, availability, dry_run: args.dry_run, partial: false, within_ms: 0 };
     run(context, &PlacementRequest::Mark(request), super::CHANGING).await
 }
 

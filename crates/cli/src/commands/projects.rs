@@ -36,9 +36,11 @@ pub(crate) async fn run(context: &Context, command: Compose) -> Result<(), Ended
         Compose::Run(args) => Box::pin(one_off::run(context, &args)).await,
         Compose::Cp(args) => copy::run(context, &args).await,
         Compose::Sync(args) => Box::pin(sync::run(context, &args)).await,
-        Compose::Start(args) => lifecycle::run(context, Verb::Start, &args.names).await,
-        Compose::Stop(args) => lifecycle::run(context, Verb::Stop, &args.names).await,
-        Compose::Restart(args) => lifecycle::run(context, Verb::Restart, &args.names).await,
+        Compose::Start(args) => lifecycle::run(context, Verb::Start, &args.names, false).await,
+        Compose::Stop(args) => lifecycle::run(context, Verb::Stop, &args.names, false).await,
+        Compose::Restart { services, dry_run } => {
+            lifecycle::run(context, Verb::Restart, &services.names, dry_run).await
+        }
         Compose::Pull(args) => deploy::pull::run(context, &args).await,
         Compose::Top(args) => lists::top(context, &args.names).await,
         Compose::Stats { services, no_stream } => stats(context, &services.names, no_stream).await,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_api::{ApiError, ErrorCode, RollbackRequest};
+use flocker_api::{ApiError, ContainerChange, ErrorCode, RollbackRequest};
 use flocker_base::Name;
 use flocker_protocol::messages::Request;
 use flocker_protocol::releases::{self, RolledBack, ServicePlan};
@@ -72,7 +72,15 @@ async fn plan_service(
 fn lines_of(plan: ServicePlan) -> impl Iterator<Item = String> {
     let first = format!("service {} would return to revision {}", plan.service, plan.revision);
     let volumes = plan.volumes.into_iter().map(|fate| fate.to_string());
-    [first].into_iter().chain(plan.changes).chain(volumes)
+    [first].into_iter().chain(plan.changes).chain(volumes).chain(container_lines(&plan.containers))
+}
+
+fn project_lines(report: &RolledBack) -> Vec<String> {
+    [report.lines(), container_lines(&report.containers)].concat()
+}
+
+fn container_lines(changes: &[ContainerChange]) -> Vec<String> {
+    crate::render::containers(changes).lines().map(str::to_owned).collect()
 }
 
 async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
@@ -95,9 +103,9 @@ async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
             let mut first =
                 format!("project {} would return to release {}", plan.project, plan.release);
             first.extend(plan.point.as_ref().map(|name| format!(" with the data of {name}")));
-            return show_plan([first].into_iter().chain(plan.lines()));
+            return show_plan([first].into_iter().chain(project_lines(&plan)));
         }
-        plan.lines().iter().for_each(|line| output::note(&clean(line)));
+        project_lines(&plan).iter().for_each(|line| output::note(&clean(line)));
         let question = format!(
             "Stop the project, and return it to release {} with its data of {}? Later writes are \
              kept as a restore point.",
@@ -113,7 +121,7 @@ async fn project(context: &Context, args: &Rollback) -> Result<(), Ended> {
     }
     warn(&done);
     let lines: String =
-        done.lines().iter().chain([&done.text()]).map(|line| clean(line) + "\n").collect();
+        project_lines(&done).iter().chain([&done.text()]).map(|line| clean(line) + "\n").collect();
     if context.quiet() { Ok(()) } else { output::result(&lines) }
 }
 

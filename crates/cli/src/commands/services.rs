@@ -52,7 +52,8 @@ pub(super) fn show_changed(context: &Context, reply: ServiceReply) -> Result<(),
     } else if context.quiet() {
         Ok(())
     } else {
-        output::result(&format!("{}\n", clean(&done.text)))
+        let containers = crate::render::containers(&done.containers);
+        output::result(&format!("{containers}{}\n", clean(&done.text)))
     }
 }
 
@@ -62,8 +63,16 @@ fn nonsense() -> Ended {
         .into()
 }
 
-pub(crate) async fn restart(context: &Context, One { service }: &One) -> Result<(), Ended> {
-    let request = ServiceRequest::Restart { service: context.name_of(service, Use::Change).await? };
+pub(crate) async fn restart(
+    context: &Context,
+    One { service }: &One,
+    dry_run: bool,
+) -> Result<(), Ended> {
+    let request = if dry_run {
+        ServiceRequest::PlanRestart { service: context.name_of(service, Use::Read).await? }
+    } else {
+        ServiceRequest::Restart { service: context.name_of(service, Use::Change).await? }
+    };
     change(context, &context.client(SETTLING), request).await
 }
 

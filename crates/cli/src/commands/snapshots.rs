@@ -139,7 +139,8 @@ fn show_changed(context: &Context, done: VolumeChanged) -> Result<(), Ended> {
         return output::document(done);
     }
     warn(&done.warnings);
-    if context.quiet() { Ok(()) } else { output::result(&format!("{}\n", clean(&done.text))) }
+    let text = format!("{}{}\n", crate::render::containers(&done.containers), clean(&done.text));
+    if context.quiet() { Ok(()) } else { output::result(&text) }
 }
 
 fn warn(warnings: &[String]) {
@@ -157,11 +158,12 @@ async fn change_if_sure(
 ) -> Result<(), Ended> {
     let mut seen = None;
     if !sure {
-        let VolumeReply::Changed(VolumeChanged { text, snapshot, warnings, .. }) =
+        let VolumeReply::Changed(VolumeChanged { text, snapshot, warnings, containers, .. }) =
             ask(context, request(true, None), NOTHING_CHANGED).await?
         else {
             return Err(nonsense());
         };
+        crate::render::containers(&containers).lines().for_each(output::note);
         let warnings: String = warnings.iter().flat_map(|it| ["; ", it]).collect();
         confirm(context, &format!("{}. Continue?", clean(&(text + &warnings))))?;
         seen = snapshot;

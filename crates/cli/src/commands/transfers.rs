@@ -85,6 +85,7 @@ async fn exchange(
     let hint = match request {
         Request::Inspect { .. }
         | Request::PlanServiceRollback(..)
+        | Request::Restart { is_plan: true, .. }
         | Request::Backup(BackupRequest::List(..)) => Some(NOTHING_CHANGED),
         Request::Rollback(..) | Request::RestorePoint(..) => Some(MAY_GO_ON),
         _ => None,
@@ -116,7 +117,12 @@ async fn exchange(
 
 /// The agent finishes the other requests when the terminal is lost, as it does when the connection is.
 const fn is_ended_by_hangup(request: &Request) -> bool {
-    !matches!(request, Request::Lifecycle(..) | Request::Backup(BackupRequest::Restore(..)))
+    !matches!(
+        request,
+        Request::Lifecycle(..)
+            | Request::Restart { .. }
+            | Request::Backup(BackupRequest::Restore(..))
+    )
 }
 
 /// The signals that ask this process to end. Once they are listened to, none of them ends it by itself.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_api::{
-    ApiError, Availability, ErrorCode, MarkRequest, PlacementReport, PlacementRequest, Schema,
+    ApiError, Availability, ContainerChange, ErrorCode, MarkRequest, PlacementReport,
+    PlacementRequest, Schema,
 };
 use flocker_base::clock::millis;
 use flocker_base::{Clock as _, Name, SystemClock};
@@ -14,6 +15,7 @@ use flocker_protocol::upgrade::ProjectFile;
 use serde::Serialize;
 
 mod actions;
+mod containers;
 pub(crate) mod effects;
 mod health;
 mod machine;
@@ -45,7 +47,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const STABLE_POLLS: u32 = 5;
 const RESUME: &str = "run 'flocker upgrade' again to continue";
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Upgraded {
     /// The nodes that were upgraded or, in a dry run, would be.
     nodes: Vec<Name>,
@@ -53,6 +55,9 @@ struct Upgraded {
     /// The changes that need action in this cluster, if they were looked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     actions: Option<Vec<Action>>,
+    /// The containers that the upgrade stops or starts, as planned at its beginning.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    containers: Vec<ContainerChange>,
 }
 
 impl Schema for Upgraded {
@@ -65,11 +70,12 @@ pub(crate) async fn run(context: &Context, args: &Upgrade) -> Result<(), Ended> 
         return output::document(upgraded);
     }
     let nodes = upgraded.nodes;
+    let containers = crate::render::containers(&upgraded.containers);
     output::result(&match listed(&nodes) {
         _ if context.quiet() => super::names(nodes.iter()),
         _ if nodes.is_empty() => "nothing to upgrade: the nodes run this binary\n".to_owned(),
-        names if args.dry_run => format!("would upgrade {names}; {NOTHING_CHANGED}\n"),
-        names => format!("upgraded {names}\n"),
+        names if args.dry_run => format!("{containers}would upgrade {names}; {NOTHING_CHANGED}\n"),
+        names => format!("{containers}upgraded {names}\n"),
     })
 }
 
@@ -98,7 +104,7 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
         if let Some(client) = fleet.observer(None).filter(|_| !args.dry_run) {
             record::clear(&client).await;
         }
-        return Ok(Upgraded { nodes: Vec::new(), dry_run: args.dry_run, actions: None });
+        return Ok(Upgraded { dry_run: args.dry_run, ..Upgraded::default() });
     }
     let journal = pending.iter().find_map(|next| next.machine.journal.as_ref());
     let requirement = match (args.ignore_problems, journal, fleet.observer(None)) {
@@ -111,10 +117,12 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
     let rollout = Rollout { context, args, fleet: &fleet, requirement };
     let actions = Box::pin(rollout.report_actions(&pending, &files)).await;
     rollout.preflight(&pending).await?;
+    let containers = Box::pin(containers::find(&pending)).await;
     if args.dry_run {
-        return Ok(Upgraded { nodes: names(&pending), dry_run: true, actions });
+        return Ok(Upgraded { nodes: names(&pending), dry_run: true, actions, containers });
     }
     if !args.yes {
+        crate::render::containers(&containers).lines().for_each(output::note);
         let cluster = format!(
             "{} ({})",
             clean(name.as_deref().unwrap_or("at these hosts")),
@@ -139,7 +147,7 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
                 ..error
             })?;
         }
-        Ok(Upgraded { nodes: names(&pending), dry_run: false, actions })
+        Ok(Upgraded { nodes: names(&pending), dry_run: false, actions, containers })
     };
     unless_interrupted(Box::pin(work), RESUME).await
 }

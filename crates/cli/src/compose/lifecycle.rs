@@ -90,7 +90,7 @@ impl Project<'_> {
             return Ok(());
         }
         let spelled: Vec<_> = services.iter().map(Spelled::cluster_service).collect();
-        let stopping = projects::lifecycle::run(&self.compose.context, Verb::Stop, &spelled);
+        let stopping = projects::lifecycle::run(&self.compose.context, Verb::Stop, &spelled, false);
         self.with_stop_timeout(services, timeout, Box::pin(stopping)).await?;
         self.report(services, "Stopped");
         Ok(())

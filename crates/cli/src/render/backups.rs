@@ -147,6 +147,7 @@ pub(crate) fn restored(done: &Restored, style: &Style) -> String {
     }
     let undo = done.undo.iter().map(|command| format!("to undo that: {}\n", clean(command)));
     finish(&table, style)
+        + &super::containers(&done.containers)
         + &String::from_iter(undo)
         + if done.is_plan { "nothing was changed\n" } else { "" }
 }

@@ -8,7 +8,7 @@ use flocker_protocol::style::Style;
 use super::tables::{finish, plain};
 use super::values::clean;
 
-/// The moves as a table, then the notes, the obstacles and the outcome.
+/// The moves as a table, then the containers, the notes, the obstacles and the outcome.
 #[must_use]
 pub fn placement(report: &PlacementReport, style: &Style) -> String {
     let mut table = plain();
@@ -24,6 +24,7 @@ pub fn placement(report: &PlacementReport, style: &Style) -> String {
         ]);
     }
     let mut text = if report.moves.is_empty() { String::new() } else { finish(&table, style) };
+    text += &super::containers(&report.containers);
     for (label, lines) in [("note", &report.notes), ("obstacle", &report.obstacles)] {
         for line in lines {
             let _ = writeln!(text, "{label}: {}", clean(line));

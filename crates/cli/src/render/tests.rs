@@ -336,6 +336,8 @@ fn what_was_done_is_said_in_a_line() {
         epoch: Epoch::new(0, 4),
         pause_ms: 87,
         elapsed_ms: 2_310,
+        containers: Vec::new(),
+        notes: Vec::new(),
         ended: 0,
         cut: 0,
     };

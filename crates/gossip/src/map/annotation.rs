@@ -13,8 +13,8 @@ const VALUE: FieldId = 2;
 /// A change of one annotation. Its size is limited by [`super::MAX_EDITED`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Annotation {
-    key: String,
-    value: Option<Vec<u8>>,
+    pub(super) key: String,
+    pub(super) value: Option<Vec<u8>>,
 }
 
 impl Annotation {

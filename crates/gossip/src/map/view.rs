@@ -23,6 +23,10 @@ use crate::model::{
     ServiceProgress, ServiceSpec, TokenSpec, VolumeSpec,
 };
 
+mod assumption;
+
+pub use assumption::Assumption;
+
 /// Most alarms kept; the log has them all.
 const MAX_ALARMS: usize = 64;
 

@@ -127,6 +127,8 @@ pub(crate) async fn run(
             ended: drained.iter().map(|it| it.tunnels_ended + it.answers_ended).sum::<usize>()
                 + abandoned,
             cut: drained.iter().map(|it| it.tunnels_cut + it.answers_ended).sum(),
+            containers: Vec::new(),
+            notes: Vec::new(),
         }),
         Err(error) => {
             cx.wake.for_volume(plan.volume.id);

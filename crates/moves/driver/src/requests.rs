@@ -3,3 +3,4 @@
 pub(crate) mod drain;
 pub mod moves;
 pub mod placement;
+mod plans;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flocker_agent::context::master_loss::unless_stranded;
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::context::{Context, barrier};
+use flocker_agent::prediction::Prediction;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_agent::volume::pending_edits;
 use flocker_api::{ApiError, ErrorCode, Progress, ServiceState};
@@ -14,7 +15,7 @@ use flocker_base::Name;
 use flocker_gossip::map::{Amendment, MapView};
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::model::Decode as _;
-use flocker_protocol::lifecycle::{self, Batch, Definitions, Lifecycle, Verb};
+use flocker_protocol::lifecycle::{self, Batch, Definitions, Lifecycle, Restarted, Verb};
 use flocker_protocol::session::Definition;
 use flocker_records::docker_stops::is_marked;
 use flocker_records::lifecycle::{Phase, named, schedule};
@@ -56,6 +57,22 @@ pub async fn run(
     let limit = request.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
     execute(cx, operation, &batches, limit, &progress).await?;
     Ok(batches.into_iter().flat_map(|batch| batch.services).collect())
+}
+
+/// What [`run`] would do.
+pub async fn preview(cx: &Context, request: &Lifecycle) -> Result<Restarted, ApiError> {
+    let mut prediction = Prediction::new(cx).await;
+    let mut changed = Vec::new();
+    for Batch { verb, services } in plan(cx, request)? {
+        for name in &services {
+            match verb {
+                Verb::Restart => prediction.restart(name),
+                Verb::Start | Verb::Stop => prediction.set_stopped(name, verb == Verb::Stop),
+            }
+        }
+        changed.extend(services);
+    }
+    Ok(Restarted { services: changed, containers: prediction.containers() })
 }
 
 pub async fn resume(cx: &Arc<Context>, operation: &Operation) -> Result<(), ApiError> {

@@ -45,13 +45,18 @@ pub(crate) fn allow_restart(cx: &Context, new: &ServiceSpec) -> Result<(), ApiEr
     cx.map.edit_annotated(&edits, &secrets).map_err(|error| of_map(&error))
 }
 
-/// Runs a service that has exited, or was stopped through Docker, once more.
-pub async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<ServiceSpec, ApiError> {
+pub(crate) fn require_rerunnable(service: &ServiceSpec) -> Result<(), ApiError> {
     if service.options().is_one_off_only() {
         let text = format!("service {} runs only on a schedule or on demand", service.name);
         let hint = format!("run it now: flocker run {}", service.name);
         return Err(ApiError::new(ErrorCode::Usage, text).hint(hint));
     }
+    Ok(())
+}
+
+/// Runs a service that has exited, or was stopped through Docker, once more.
+pub async fn rerun(cx: &Context, service: &ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    require_rerunnable(service)?;
     if docker_stops::clear(cx, service).await? {
         return Ok(service.clone());
     }

@@ -13,10 +13,13 @@ use flocker_agent::context::error::of_map;
 use flocker_agent::context::lookup::{find_service, require_member};
 use flocker_agent::context::master_loss::{MasterWatch, unless_stranded};
 use flocker_agent::context::operation::{self, Operation};
+use flocker_agent::prediction::{Assumption, Prediction};
 use flocker_agent::service::gate;
 use flocker_agent::state::operation_records::{self, Kind, Subject};
 use flocker_agent::volume::pending_edits::{self, NotMade, waits};
-use flocker_api::{ApiError, ErrorCode, Progress, RollbackRequest, ServiceChanged};
+use flocker_api::{
+    ApiError, ContainerChange, ErrorCode, Progress, RollbackRequest, ServiceChanged,
+};
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::map::{Amendment, Edit, MapView};
 use flocker_gossip::model::{Revision, ServiceProgress, ServiceSpec, UpdateOutcome};
@@ -86,6 +89,24 @@ impl Plan {
     fn wanted(&self, stopped: bool) -> ServiceSpec {
         let (name, instances) = (self.service.name.clone(), self.service.instances);
         ServiceSpec { name, instances, stopped, ..self.revision.spec.clone() }
+    }
+
+    /// `runs` says whether the service is to run afterwards.
+    async fn containers(&self, cx: &Context, runs: bool) -> Vec<ContainerChange> {
+        let mut prediction = Prediction::new(cx).await;
+        let set_back = Vec::from_iter(self.data.iter().flat_map(DataPlan::volumes));
+        if self.data.is_some() {
+            prediction.define_at_once(self.wanted(true));
+            prediction.settle();
+        }
+        for secret in saved_secrets::to_restore(&cx.map_view(), &self.revision, cx.clock.wall()) {
+            prediction.assume(Assumption::Secret(secret));
+        }
+        set_back.iter().for_each(|volume| prediction.restart_users(*volume));
+        prediction.define_at_once(self.wanted(!runs));
+        prediction.settle();
+        set_back.iter().for_each(|volume| prediction.restart_dependants(*volume));
+        prediction.containers()
     }
 
     fn text(&self, cx: &Context) -> String {
@@ -164,8 +185,10 @@ pub async fn plan(
     cx: &Arc<SnapshotContext>,
     request: &RollbackRequest,
 ) -> Result<ServicePlan, ApiError> {
-    let request = &continued(cx, request)?.0;
-    let Plan { service, revision, data } = Plan::new(cx, request).await?;
+    let (request, runs) = continued(cx, request)?;
+    let plan = Box::pin(Plan::new(cx, &request)).await?;
+    let containers = Box::pin(plan.containers(cx, runs)).await;
+    let Plan { service, revision, data } = plan;
     let listed = revisions::list(cx, &service.name)?.revisions.into_iter();
     let changes = listed.filter(|entry| entry.number == revision.number).flat_map(|it| it.changes);
     Ok(ServicePlan {
@@ -173,6 +196,7 @@ pub async fn plan(
         revision: revision.number,
         changes: summary::phrases(&Vec::from_iter(changes)),
         volumes: data.map(|data| data.fates).unwrap_or_default(),
+        containers,
     })
 }
 
@@ -198,6 +222,7 @@ pub async fn run(
     require_member(cx)?;
     let (request, was_running) = continued(cx, request)?;
     let plan = Box::pin(Plan::new(cx, &request)).await?;
+    let containers = Box::pin(plan.containers(cx, was_running)).await;
     let (mut text, wanted) = (plan.text(cx), plan.wanted(!was_running));
     if plan.data.is_some() {
         let (name, revision) = (&wanted.name, plan.revision.number);
@@ -229,7 +254,7 @@ pub async fn run(
     let within = ROLLBACK_TIMEOUT + rollout::longest_monitor(&cx.map_view(), &wanted);
     let waited = rollout::wait_for_updates(cx, &wanted, within, progress).await;
     waited.map_err(|error| after_change(&text, error))?;
-    Ok(ServiceChanged { services: vec![name], text })
+    Ok(ServiceChanged { services: vec![name], text, containers })
 }
 
 /// Whether the master has refused to stop the service, so that there is nothing to continue.

@@ -9,6 +9,7 @@ use flocker_agent::context::lookup::{self, find_service};
 use flocker_agent::context::replicas::replica_nodes;
 use flocker_agent::context::rpc_client::{self, call_peer};
 use flocker_agent::diagnosis::examination;
+use flocker_agent::prediction::Prediction;
 use flocker_agent::rpc::{Reply, Request, ServiceReport};
 use flocker_agent::service::{docker_stops, pairs, stateless, stats};
 use flocker_agent::state::changes::Changes;
@@ -80,11 +81,14 @@ pub async fn run(
                     format!("{running} service(s) ready, {stopped} stopped: {}", names.join(", "))
                 }
             };
-            ServiceChanged { services, text }
+            ServiceChanged::new(services, text)
         }
         ServiceRequest::Restart { service } => {
-            warn_of_slow_start(cx, &service, &progress);
-            restart(cx, &service, &progress).await?
+            let planned = Box::pin(plan_restart(cx, &service, &progress)).await?;
+            ServiceChanged { text: restart(cx, &service, &progress).await?, ..planned }
+        }
+        ServiceRequest::PlanRestart { service } => {
+            Box::pin(plan_restart(cx, &service, &progress)).await?
         }
         ServiceRequest::Stop { service } => set_stopped(cx, &service, true, &progress).await?,
         ServiceRequest::Start { service } => set_stopped(cx, &service, false, &progress).await?,
@@ -106,23 +110,43 @@ pub(crate) fn warn_of_slow_start(cx: &Context, name: &Name, progress: &mpsc::Sen
     }
 }
 
-pub async fn restart(
-    cx: &Arc<Context>,
+async fn plan_restart(
+    cx: &Context,
     name: &Name,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<ServiceChanged, ApiError> {
+    let spec = find_restartable(cx, name)?;
+    warn_of_slow_start(cx, name, progress);
+    let mut prediction = Prediction::new(cx).await;
+    prediction.restart(&spec.name);
+    Ok(ServiceChanged {
+        services: vec![name.clone()],
+        text: format!("service {name} would be restarted; nothing was changed"),
+        containers: prediction.containers(),
+    })
+}
+
+fn find_restartable(cx: &Context, name: &Name) -> Result<ServiceSpec, ApiError> {
     let spec = find_service(cx, name)?;
     if spec.stopped {
         let text = format!("service {name} is stopped");
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("start it: flocker service start {name}")));
     }
+    reruns::require_rerunnable(&spec)?;
+    Ok(spec)
+}
+
+/// Returns a sentence about the outcome.
+pub async fn restart(
+    cx: &Arc<Context>,
+    name: &Name,
+    progress: &mpsc::Sender<Progress>,
+) -> Result<String, ApiError> {
+    let spec = find_restartable(cx, name)?;
     if matches!(cx.phase(&spec), Phase::Exited(_) | Phase::Stopped) {
         until_settled(cx, &reruns::rerun(cx, &spec).await?, SETTLE_TIMEOUT, progress).await?;
-        return Ok(ServiceChanged {
-            services: vec![name.clone()],
-            text: format!("service {name} was run again"),
-        });
+        return Ok(format!("service {name} was run again"));
     }
     let waits = fallback(&cx.map_view(), &spec).is_some();
     let (wanted, master) = begin_restart(cx, spec.clone()).await?;
@@ -130,14 +154,14 @@ pub async fn restart(
         let text = format!(
             "service {name} is restarting with its previous definition, as its update waits"
         );
-        return Ok(ServiceChanged { services: vec![name.clone()], text });
+        return Ok(text);
     }
     let text = match master {
         Some(node) => format!("service {name} was restarted on {}", cx.name_of(node)),
         None => format!("all instances of {name} were restarted"),
     };
     until_restarted(cx, &spec, wanted, progress).await?;
-    Ok(ServiceChanged { services: vec![name.clone()], text })
+    Ok(text)
 }
 
 /// Waits for a restart of the definition `before`. A concurrent change may replace `wanted`, for example when a
@@ -234,7 +258,7 @@ async fn set_stopped(
     let services = vec![name.clone()];
     if spec.stopped == stopped && !is_marked(&cx.map_view(), &spec) {
         let state = if stopped { "already stopped" } else { "not stopped" };
-        return Ok(ServiceChanged { services, text: format!("service {name} is {state}") });
+        return Ok(ServiceChanged::new(services, format!("service {name} is {state}")));
     }
     ensure_stopped(cx, name, stopped, progress).await?;
     let text = if stopped && spec.volume.is_some() {
@@ -244,7 +268,7 @@ async fn set_stopped(
     } else {
         format!("service {name} is ready")
     };
-    Ok(ServiceChanged { services, text })
+    Ok(ServiceChanged::new(services, text))
 }
 
 /// Marks a service as stopped or not, unless it is, and waits until that has taken effect.
@@ -346,7 +370,7 @@ async fn scale(
             "service {name} is stopped; it will run {instances} instance(s) once started: \
              flocker service start {name}"
         );
-        return Ok(ServiceChanged { services, text });
+        return Ok(ServiceChanged::new(services, text));
     }
     // Those that end finish what they have, some at a time.
     let once = SETTLE_TIMEOUT.saturating_add(wanted.stop_grace);
@@ -356,7 +380,7 @@ async fn scale(
         1 => format!("1 instance of {name} is ready"),
         _ => format!("{instances} instances of {name} are ready"),
     };
-    Ok(ServiceChanged { services, text })
+    Ok(ServiceChanged::new(services, text))
 }
 
 fn number_of(name: &Name, instances: u32) -> Result<u16, ApiError> {

@@ -16,14 +16,14 @@ use flocker_api::private::Hide as _;
 use flocker_api::usage::{UsageHistory, UsageSubject};
 use flocker_api::{
     ApiError, AttachRequest, BackupStatus, BundleReply, BundleRequest, ClusterNames, ClusterStatus,
-    DeployReply, DownRequest, Duplex, EventList, EventQuery, ExportRequest, Exported, FileRequest,
-    LocalDataList, MovePreview, MoveReport, MoveRequest, NodeDetails, NodeLabel, NodeLabelled,
-    NodeList, NodeOperations, NodeRemove, NodeRemoved, Operations, Progress, ProjectHistory,
-    ProjectList, ProjectRequest, PromoteRequest, Promoted, ReleaseReply, Removed, RevisionList,
-    RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest, ServiceChanged,
-    ServiceList, ServiceReply, ServiceRequest, Status, StatusReport, TokenCreate, TokenCreated,
-    TokenList, TokenOperations, TokenRevoke, TokensRevoked, Version, VolumeChanged, VolumeEdit,
-    VolumeList, VolumeReply, VolumeRequest, call,
+    ContainerChange, DeployReply, DownRequest, Duplex, EventList, EventQuery, ExportRequest,
+    Exported, FileRequest, LocalDataList, MovePreview, MoveReport, MoveRequest, NodeDetails,
+    NodeLabel, NodeLabelled, NodeList, NodeOperations, NodeRemove, NodeRemoved, Operations,
+    Progress, ProjectHistory, ProjectList, ProjectRequest, PromoteRequest, Promoted, ReleaseReply,
+    Removed, RevisionList, RollbackRequest, RouteChanged, RouteRequest, SecretReply, SecretRequest,
+    ServiceChanged, ServiceList, ServiceReply, ServiceRequest, Status, StatusReport, TokenCreate,
+    TokenCreated, TokenList, TokenOperations, TokenRevoke, TokensRevoked, Version, VolumeChanged,
+    VolumeEdit, VolumeList, VolumeReply, VolumeRequest, call,
 };
 use flocker_base::Name;
 use flocker_manifest::Deployment;
@@ -58,6 +58,12 @@ impl Scoped {
         let view = self.cx.map_view();
         let visible = Visible::new(&self.rights, &view);
         error.message = hide_services(&view, &error.message, |name| visible.has_service(name));
+    }
+
+    /// An operation can reach another project's services, as through a shared volume.
+    fn hide_other_containers(&self, containers: &mut Vec<ContainerChange>) {
+        let visible = self.visible();
+        containers.retain(|change| visible.has_service(&change.service));
     }
 
     pub(super) fn ports(&self) -> AgentPorts {
@@ -221,6 +227,7 @@ impl Operations for Scoped {
         let named = match &mut request {
             ServiceRequest::Show { service }
             | ServiceRequest::Restart { service }
+            | ServiceRequest::PlanRestart { service }
             | ServiceRequest::Stop { service }
             | ServiceRequest::Start { service }
             | ServiceRequest::Scale { service, .. } => std::slice::from_ref(service),
@@ -228,18 +235,22 @@ impl Operations for Scoped {
         };
         named.iter().try_for_each(|name| visible.service(name).map(drop))?;
         if matches!(&request, ServiceRequest::Await { services, .. } if services.is_empty()) {
-            return Ok(ServiceReply::Changed(ServiceChanged {
-                services: Vec::new(),
-                text: "there is no service".to_owned(),
-            }));
+            return Ok(ServiceReply::Changed(ServiceChanged::new(
+                Vec::new(),
+                "there is no service".to_owned(),
+            )));
         }
         let shows_values = match &request {
             ServiceRequest::Show { service } => self.may_see_values(&visible.service(service)?),
             _ => false,
         };
         let mut reply = self.inner.service(request, progress).await?.hidden_unless(shows_values);
-        if let ServiceReply::Stats(stats) = &mut reply {
-            stats.instances.retain(|instance| visible.has_service(&instance.service));
+        match &mut reply {
+            ServiceReply::Stats(stats) => {
+                stats.instances.retain(|instance| visible.has_service(&instance.service));
+            }
+            ServiceReply::Changed(done) => self.hide_other_containers(&mut done.containers),
+            ServiceReply::Details(_) => {}
         }
         Ok(reply)
     }
@@ -260,7 +271,9 @@ impl Operations for Scoped {
         progress: Sender<Progress>,
     ) -> Result<ServiceChanged, ApiError> {
         let to = Some(self.admit_rollback(&request).await?);
-        self.inner.rollback(RollbackRequest { to, ..request }, progress).await
+        let mut done = self.inner.rollback(RollbackRequest { to, ..request }, progress).await?;
+        self.hide_other_containers(&mut done.containers);
+        Ok(done)
     }
 
     async fn attach(&self, request: AttachRequest, stream: Box<dyn Duplex>) {
@@ -281,7 +294,9 @@ impl Operations for Scoped {
 
     async fn preview_move(&self, request: MoveRequest) -> Result<MovePreview, ApiError> {
         self.visible().service(&request.service)?;
-        self.inner.preview_move(request).await
+        let mut preview = self.inner.preview_move(request).await?;
+        self.hide_other_containers(&mut preview.containers);
+        Ok(preview)
     }
 
     async fn move_service(
@@ -290,7 +305,9 @@ impl Operations for Scoped {
         progress: Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
         self.visible().service(&request.service)?;
-        self.inner.move_service(request, progress).await
+        let mut report = self.inner.move_service(request, progress).await?;
+        self.hide_other_containers(&mut report.containers);
+        Ok(report)
     }
 
     async fn force_move(
@@ -299,7 +316,9 @@ impl Operations for Scoped {
         progress: Sender<Progress>,
     ) -> Result<MoveReport, ApiError> {
         self.visible().service(&request.service)?;
-        self.inner.force_move(request, progress).await
+        let mut report = self.inner.force_move(request, progress).await?;
+        self.hide_other_containers(&mut report.containers);
+        Ok(report)
     }
 
     async fn secret(&self, request: SecretRequest) -> Result<SecretReply, ApiError> {
@@ -356,7 +375,11 @@ impl Operations for Scoped {
             VolumeRequest::Show { volume } => self.may_see_values(&self.visible().volume(volume)?),
             _ => false,
         };
-        Ok(self.inner.volume(request, progress).await?.hidden_unless(shows_values))
+        let mut reply = self.inner.volume(request, progress).await?.hidden_unless(shows_values);
+        if let VolumeReply::Changed(done) = &mut reply {
+            self.hide_other_containers(&mut done.containers);
+        }
+        Ok(reply)
     }
 
     async fn edit_volume(
@@ -371,7 +394,9 @@ impl Operations for Scoped {
             }
             _ => return self.refusal(),
         }
-        self.inner.edit_volume(request, progress).await
+        let mut done = self.inner.edit_volume(request, progress).await?;
+        self.hide_other_containers(&mut done.containers);
+        Ok(done)
     }
 
     async fn file(

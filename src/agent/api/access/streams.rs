@@ -119,10 +119,15 @@ impl Gate for TransferGate<'_> {
         })
     }
 
-    fn end(&mut self, error: Option<&mut ApiError>) {
-        self.record.iter_mut().for_each(|record| record.finish(error.as_deref()));
-        if let Some((scope, error)) = self.scope.zip(error) {
-            scope.hide_other_services(error);
+    fn end(&mut self, outcome: &mut flocker_protocol::reply::Outcome) {
+        self.record.iter_mut().for_each(|record| record.finish(outcome.as_ref().err()));
+        let Some(scope) = self.scope else { return };
+        match outcome {
+            Ok(reply) => {
+                let visible = scope.visible();
+                reply.retain_containers(|service| visible.has_service(service));
+            }
+            Err(error) => scope.hide_other_services(error),
         }
     }
 }
@@ -356,7 +361,9 @@ impl Scoped {
                 PointRequest::Create { project, .. } | PointRequest::Remove { project, .. },
                 _,
             ) => rights.require_project(project),
-            Request::Lifecycle(change, _) => rights.require_project(&change.project),
+            Request::Lifecycle(change, _) | Request::Restart { change, .. } => {
+                rights.require_project(&change.project)
+            }
             Request::PlanServiceRollback(request, _) => visible.service(&request.service).map(drop),
             Request::Copies(CopiesOf::Service(name), _) => visible.service(name).map(drop),
             Request::Copies(CopiesOf::Volume(name), _) => visible.volume(name).map(drop),

@@ -62,6 +62,15 @@ pub(super) fn replaced_projects(cx: &Context, task: &Task, plan: &Plan) -> BTree
     replaced.filter_map(|index| point::project_of(&view, plan.volumes[index].id).cloned()).collect()
 }
 
+/// The services that the restore of one volume leaves stopped.
+pub(super) fn users_to_stop(cx: &Context, task: &Task, plan: &Plan) -> Vec<Name> {
+    if !task.request.leaves_stopped || task.request.selection.volume.is_none() {
+        return Vec::new();
+    }
+    let users = plan.volumes.iter().flat_map(|volume| cx.active_with(volume.id));
+    users.map(|service| service.name).collect()
+}
+
 /// Whether an earlier attempt may have replaced some of a project's volumes.
 fn is_half_restored(cx: &Context, project: &Name) -> bool {
     let view = cx.map_view();
@@ -256,16 +265,8 @@ impl Coordinator<'_> {
                 require_kept_members(plan, &undo)?;
             }
         }
-        if task.request.leaves_stopped && task.request.selection.volume.is_some() {
-            let users = Vec::from_iter(
-                plan.volumes
-                    .iter()
-                    .flat_map(|volume| cx.active_with(volume.id))
-                    .map(|service| service.name),
-            );
-            Box::pin(lifecycle::set_stopped(cx, &users, true, &unheard)).await?;
-        }
-        Ok(())
+        let users = users_to_stop(cx, task, plan);
+        Box::pin(lifecycle::set_stopped(cx, &users, true, &unheard)).await
     }
 
     pub(super) async fn load_attachments(&self, task: &Task) -> Result<(), ApiError> {

@@ -74,6 +74,7 @@ pub(super) async fn write(
     let restored = Vec::from_iter(plan.records.project_specs().map(|project| &project.name));
     warnings.extend(late_members::start(cx, op, &restored).await?);
     shown.records = plan.records;
+    shown.exit_codes = plan.exit_codes;
     Ok(warnings)
 }
 
@@ -113,7 +114,7 @@ fn owned_by(records: &Definitions, owner: Option<&Name>) -> (Vec<SavedService>, 
     (services, routes)
 }
 
-fn seal(
+pub(super) fn seal(
     cx: &Context,
     records: &Definitions,
     is_wanted: impl Fn(&SecretName) -> bool,

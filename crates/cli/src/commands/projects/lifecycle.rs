@@ -4,17 +4,23 @@ use flocker_api::{ApiError, ServiceChanged, ServiceReply, ServiceRequest, Servic
 use flocker_base::Name;
 use flocker_base::clock::millis;
 pub(super) use flocker_protocol::lifecycle::Verb;
-use flocker_protocol::lifecycle::{Batch, Definitions, Lifecycle, plan};
+use flocker_protocol::lifecycle::{Batch, Definitions, Lifecycle, Restarted, plan};
 use flocker_protocol::messages::{Request, UNKNOWN_REQUEST};
 
 use super::session::inspect;
 use super::{names_of, selected};
 use crate::commands::services::{SETTLING, show_changed};
-use crate::commands::{Context, MAY_GO_ON, transfers, unless_interrupted};
+use crate::commands::{Context, MAY_GO_ON, NOTHING_CHANGED, transfers, unless_interrupted};
 use crate::names::Spelled;
 use crate::output::Ended;
 
-pub(crate) async fn run(context: &Context, verb: Verb, asked: &[Spelled]) -> Result<(), Ended> {
+/// Only a restart has a dry run.
+pub(crate) async fn run(
+    context: &Context,
+    verb: Verb,
+    asked: &[Spelled],
+    dry_run: bool,
+) -> Result<(), Ended> {
     let chosen = selected(context, asked).await?;
     let (project, _) = context.project().await?;
     context.announce(&project)?;
@@ -27,12 +33,12 @@ pub(crate) async fn run(context: &Context, verb: Verb, asked: &[Spelled]) -> Res
         services: if asked.is_empty() { Vec::new() } else { names_of(&chosen) },
         timeout_ms: context.timeout().map(millis),
     };
-    let outcome = transfers::ask(context, |reply| Request::Lifecycle(request, reply)).await;
-    let services: Vec<Name> = match outcome {
-        Err(error) if error.message == UNKNOWN_REQUEST => {
+    let Restarted { services, containers } = match Box::pin(ask(context, request, dry_run)).await {
+        Err(error) if error.message == UNKNOWN_REQUEST && !dry_run => {
             let all = inspect(context, names_of(&selected(context, &[]).await?), false).await?;
             let chosen = chosen.into_iter().map(|service| (service.name, service.state)).collect();
-            send(context, plan(verb, &all.definitions, &chosen, !asked.is_empty())).await?
+            let batches = plan(verb, &all.definitions, &chosen, !asked.is_empty());
+            Restarted { services: send(context, batches).await?, containers: Vec::new() }
         }
         outcome => outcome?,
     };
@@ -41,8 +47,24 @@ pub(crate) async fn run(context: &Context, verb: Verb, asked: &[Spelled]) -> Res
         Verb::Stop => "stopped",
         Verb::Restart => "restarted",
     };
-    let text = format!("{} service(s) {done}", services.len());
-    show_changed(context, ServiceReply::Changed(ServiceChanged { services, text }))
+    let text = match services.len() {
+        count if dry_run => format!("{count} service(s) would be {done}; {NOTHING_CHANGED}"),
+        count => format!("{count} service(s) {done}"),
+    };
+    show_changed(context, ServiceReply::Changed(ServiceChanged { services, text, containers }))
+}
+
+/// An agent before 0.6.0 has no dry run, and names no containers.
+async fn ask(context: &Context, request: Lifecycle, is_plan: bool) -> Result<Restarted, ApiError> {
+    if request.verb == Verb::Restart {
+        let change = request.clone();
+        match transfers::ask(context, |reply| Request::Restart { change, is_plan, reply }).await {
+            Err(error) if error.message == UNKNOWN_REQUEST && !is_plan => {}
+            outcome => return outcome,
+        }
+    }
+    let services = transfers::ask(context, |reply| Request::Lifecycle(request, reply)).await?;
+    Ok(Restarted { services, containers: Vec::new() })
 }
 
 pub(super) async fn start_dependencies(

@@ -83,13 +83,16 @@ impl Action {
                         .await?;
                 let lines = done.lines().into_iter().chain((!dry_run).then(|| done.text()));
                 Ok(Report {
-                    text: Vec::from_iter(lines).join("\n"),
+                    text: render::containers(&done.containers) + &Vec::from_iter(lines).join("\n"),
                     warnings: done.warnings,
                     ..Report::default()
                 })
             }
-            // The API has no dry run for these.
-            Self::Restart { .. } | Self::RollBack { .. } if dry_run => Ok(Report::default()),
+            // The HTTP API has no dry run for it.
+            Self::RollBack { .. } if dry_run => Ok(Report::default()),
+            Self::Restart { service } if dry_run => {
+                of_service(client.service(&ServiceRequest::PlanRestart { service }, |_| {}).await?)
+            }
             Self::Restart { service } => {
                 of_service(client.service(&ServiceRequest::Restart { service }, |_| {}).await?)
             }
@@ -136,19 +139,23 @@ async fn mark(
     let (nodes, within_ms) = (vec![node.to_string()], millis(DRAIN_WAIT));
     let request = MarkRequest { nodes, availability, dry_run, partial: false, within_ms };
     let report = client.placement(&PlacementRequest::Mark(request), |_| {}).await?;
-    let verb = if dry_run { "moves" } else { "moved" };
+    let verb = if dry_run || availability.is_active() { "moves" } else { "moved" };
     let moves = report.moves.iter().map(|unit| format!("{} {verb} to {}", unit.name, unit.to));
     let lines = (!dry_run).then_some(report.summary).into_iter().chain(moves).chain(report.notes);
-    let text = Vec::from_iter(lines).join("\n");
+    let text = render::containers(&report.containers) + &Vec::from_iter(lines).join("\n");
     Ok(Report { text, obstacles: report.obstacles, ..Report::default() })
 }
 
 fn of_service(reply: ServiceReply) -> Result<Report, ApiError> {
     let ServiceReply::Changed(done) = reply else { return Err(super::unexpected()) };
-    Ok(Report { text: done.text, ..Report::default() })
+    Ok(Report { text: render::containers(&done.containers) + &done.text, ..Report::default() })
 }
 
 fn of_volume(reply: VolumeReply) -> Result<Report, ApiError> {
     let VolumeReply::Changed(done) = reply else { return Err(super::unexpected()) };
-    Ok(Report { text: done.text, warnings: done.warnings, ..Report::default() })
+    Ok(Report {
+        text: render::containers(&done.containers) + &done.text,
+        warnings: done.warnings,
+        ..Report::default()
+    })
 }

@@ -11,10 +11,13 @@ use flocker_agent::context::lookup::nodes::{edit, find};
 use flocker_agent::context::placement::{
     availability, cluster, leaves_with_drain, needs_of, trash_units,
 };
+use flocker_agent::prediction::{Assumption, Prediction};
 use flocker_agent::rpc::BalanceRequest;
 use flocker_agent::service::stateless;
 use flocker_agent::state::events::About;
-use flocker_api::{ApiError, ErrorCode, MarkRequest, PlacementReport, Progress, StepState};
+use flocker_api::{
+    ApiError, ErrorCode, MarkRequest, PlacementReport, PlannedMove, Progress, StepState,
+};
 use flocker_base::clock::millis;
 use flocker_base::{BootTime, Name, StoreId};
 use flocker_floating::records::{Fitness, Floating};
@@ -32,6 +35,7 @@ mod removal;
 
 use self::history::{HISTORY, Handover};
 use super::placement::shown;
+use super::plans;
 use crate::context::MoveContext;
 use crate::migration::estimate;
 use crate::migration::relief;
@@ -49,9 +53,7 @@ pub(super) async fn mark(
     request: &MarkRequest,
     progress: &mpsc::Sender<Progress>,
 ) -> Result<PlacementReport, ApiError> {
-    if !(1..=MAX_NODES).contains(&request.nodes.len()) {
-        return Err(ApiError::new(ErrorCode::Usage, format!("specify 1 to {MAX_NODES} nodes")));
-    }
+    check_count(&request.nodes)?;
     let (view, mark) = (cx.map_view(), request.availability);
     let mut nodes = BTreeSet::new();
     for node in &request.nodes {
@@ -70,15 +72,20 @@ pub(super) async fn mark(
     let names = listed(nodes.iter().map(|it| cx.name_of(*it).to_string()), ", ");
     let (verb, is_drain) =
         (if nodes.len() == 1 { "is" } else { "are" }, mark >= Availability::Drained);
+    let mut prediction = Prediction::new(cx).await;
+    nodes.iter().for_each(|node| prediction.assume(Assumption::Availability(*node, mark)));
     let mut found = if is_drain { preview(cx, &nodes, mark) } else { Preview::default() };
     let lost = if is_drain { files::examine(cx, &nodes, &mut found).await } else { Vec::new() };
     let Preview { mut report, stuck, remedy } = found;
     if is_drain {
         preview_addresses(cx, &nodes, &mut report);
+    } else {
+        report.moves = arrivals(cx, &nodes, mark);
     }
     let slow = Vec::from_iter(report.moves.iter().flat_map(|it| estimate::slow_starts_in(cx, it)));
     report.notes.extend(lost.iter().chain(&slow).cloned());
     if request.dry_run {
+        plans::complete(&mut report, prediction);
         report.summary = format!("{names} would be {mark}; nothing was changed");
         return Ok(report);
     }
@@ -99,7 +106,15 @@ pub(super) async fn mark(
         watch.until_empty(&stuck, within).await?;
         correct(cx, &mut report);
     }
+    plans::complete(&mut report, prediction);
     Ok(report)
+}
+
+pub(super) fn check_count(nodes: &[String]) -> Result<(), ApiError> {
+    if (1..=MAX_NODES).contains(&nodes.len()) {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorCode::Usage, format!("specify 1 to {MAX_NODES} nodes")))
 }
 
 pub(super) fn warn(progress: &mpsc::Sender<Progress>, step: &str, warnings: Vec<String>) {
@@ -229,6 +244,24 @@ fn preview(cx: &Context, nodes: &BTreeSet<StoreId>, mark: Availability) -> Previ
     preview
 }
 
+/// The moves to nodes whose drain ends: of the volumes that return, and of those that had no other place.
+fn arrivals(cx: &Context, nodes: &BTreeSet<StoreId>, mark: Availability) -> Vec<PlannedMove> {
+    let mut cluster = cluster(cx, |_| true);
+    for host in cluster.hosts.iter_mut().filter(|host| nodes.contains(&host.store())) {
+        host.availability = mark;
+    }
+    let mut moves = Vec::new();
+    for index in 0..cluster.units.len() {
+        if cx.is_live(cluster.units[index].master)
+            && let Ok(Some(found)) = cluster.required(index)
+            && nodes.contains(&found.to)
+        {
+            moves.push(shown(cx, &cluster, found));
+        }
+    }
+    moves
+}
+
 /// Whether a node other than these would take the address.
 fn can_leave(floating: &Floating, nodes: &BTreeSet<StoreId>) -> bool {
     floating.fitter_than(Fitness::LastResort).iter().any(|node| !nodes.contains(node))
@@ -250,8 +283,7 @@ fn preview_addresses(cx: &Context, nodes: &BTreeSet<StoreId>, report: &mut Place
 fn correct(cx: &Context, report: &mut PlacementReport) {
     let view = cx.map_view();
     for planned in &mut report.moves {
-        let of_service = view.service_named(&planned.name).and_then(|it| it.spec.volume_id());
-        let volume = of_service.or_else(|| Some(view.volume_named(&planned.name)?.spec.id));
+        let volume = plans::volume_named(&view, &planned.name);
         let holder = volume.and_then(|it| view.placement(&it)).map(|it| cx.name_of(it.holder));
         if let Some(holder) = holder.filter(|it| *it != planned.from) {
             planned.to = holder;

@@ -10,6 +10,7 @@ use flocker_agent::context::lookup::nodes::edit;
 use flocker_agent::context::lookup::require_member;
 use flocker_agent::context::nodes::is_old_release;
 use flocker_agent::context::placement::{check_no_suspect, cluster, mode};
+use flocker_agent::prediction::{Assumption, Prediction};
 use flocker_agent::rpc::BalanceRequest;
 use flocker_api::{
     ApiError, Destination, MoveRequest, PlacementReport, PlacementRequest, PlannedMove, Progress,
@@ -23,8 +24,8 @@ use flocker_records::annotations::TOGETHER;
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
-use super::drain;
 use super::moves::move_service;
+use super::{drain, plans};
 use crate::context::MoveContext;
 use crate::migration::{estimate, relief};
 
@@ -41,6 +42,7 @@ pub async fn handle(
             Ok(rebalance(cx, dry_run, progress).await)
         }
         PlacementRequest::SetMode(new) => set_mode(cx, new),
+        PlacementRequest::PlanUpgrade { nodes } => plans::of_upgrade(cx, &nodes).await,
     }
 }
 
@@ -63,6 +65,7 @@ async fn rebalance(
     dry_run: bool,
     progress: &mpsc::Sender<Progress>,
 ) -> PlacementReport {
+    let mut prediction = Prediction::new(cx).await;
     let (began, mut cluster) = (cx.now(), cluster(cx, |_| true));
     let older = Colocations::new(&cx.map_view(), colocation::adoptable(cx).into_iter());
     older.assign(&cx.map_view(), &mut cluster.units);
@@ -99,6 +102,10 @@ async fn rebalance(
         format!("{count} move(s) cannot be made while {why}; wait for it, or remove it")
     }));
     let adopted = adopt(cx, &older, dry_run, &mut report);
+    for project in older.projects.iter().filter(|_| adopted > 0) {
+        prediction.assume(Assumption::Annotation(TOGETHER.set(&project.name, &())));
+    }
+    plans::complete(&mut report, prediction);
     report.summary = match report.moves.len() {
         0 if adopted > 0 && dry_run => {
             format!("{adopted} project(s) would be kept together; nothing was changed")
@@ -139,18 +146,10 @@ fn adopt(cx: &Context, older: &Colocations, dry_run: bool, report: &mut Placemen
         report.obstacles.push(format!("cannot record that projects are kept together: {error}"));
         return 0;
     }
-    let view = cx.map_view();
     let verb = if dry_run { "would be" } else { "is now" };
     for project in &older.projects {
-        let followers = project.followers.iter().filter_map(|id| view.service(id));
-        let names: Vec<&str> = followers.map(|service| service.name.as_str()).collect();
-        let effect = if names.is_empty() {
-            String::new()
-        } else {
-            format!(", which may move {}", names.join(", "))
-        };
         report.notes.push(format!(
-            "project {} {verb} kept together{effect}; 'x-flocker: {{placement: spread}}' in its file turns that off",
+            "project {} {verb} kept together; 'x-flocker: {{placement: spread}}' in its file turns that off",
             project.name
         ));
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::context::operation::{self, Operation};
-use flocker_agent::context::{capabilities, edits};
+use flocker_agent::context::{Context, capabilities, edits};
+use flocker_agent::prediction::{Assumption, Prediction};
 use flocker_agent::service::bundles;
 use flocker_agent::state::operation_records::{Kind, Subject};
-use flocker_api::{ApiError, ErrorCode, Progress};
+use flocker_api::{ApiError, ContainerChange, ErrorCode, Progress};
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_manifest::route::rules::Rules;
@@ -30,7 +31,7 @@ use super::{converge, image_pins, late_members, replacement};
 use crate::context::ReleaseContext;
 use crate::restore_point::requests as points;
 use crate::restore_point::set_back::DataPlan;
-use flocker_releases_core::definitions::Definitions;
+use flocker_releases_core::definitions::{Definitions, Service};
 use plan::Plan;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -86,6 +87,7 @@ pub async fn run(
         return Err(ApiError::new(ErrorCode::Busy, "the project has just got another release"));
     }
     let never_ready = plan.never_ready().clone();
+    report.containers = Box::pin(plan.containers(cx)).await;
     if request.data {
         // Its snapshots may have been removed during the wait.
         Box::pin(plan.check(cx, false)).await?;
@@ -281,6 +283,34 @@ impl Plan {
                 report.volumes = data.fates;
             }
         }
+        if is_plan {
+            report.containers = Box::pin(self.containers(cx)).await;
+        }
         Ok(report)
+    }
+
+    async fn containers(&self, cx: &Context) -> Vec<ContainerChange> {
+        let mut prediction = Prediction::new(cx).await;
+        let (present, wanted) = (&self.draft.present, &self.draft.wanted);
+        let project = &wanted.project.name;
+        if let Some(point) = &self.point {
+            replacement::predict_stop(&mut prediction, project);
+            let mut volumes = restore_points::volumes_of(prediction.view(), project);
+            volumes.retain(|volume| point.volume(*volume).is_some());
+            volumes.into_iter().for_each(|volume| prediction.replace_data(volume));
+        }
+        for removed in present.specs().filter(|old| !wanted.has(old.id)) {
+            prediction.set_stopped(&removed.name, true);
+        }
+        prediction.assume(Assumption::Project(Box::new(wanted.project.clone())));
+        for secret in wanted.secrets.iter().filter_map(|(name, it)| it.spec(name, cx.clock.wall()))
+        {
+            prediction.assume(Assumption::Secret(secret));
+        }
+        for Service { spec, rules, .. } in wanted.services.values() {
+            prediction.define(spec.clone());
+            prediction.change_progress(spec.id, |progress| progress.rules = Some(rules.clone()));
+        }
+        prediction.containers()
     }
 }

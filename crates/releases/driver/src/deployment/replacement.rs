@@ -8,6 +8,7 @@ use flocker_agent::context::barrier::catch_up;
 use flocker_agent::context::error::of_map;
 use flocker_agent::context::operation::Operation;
 use flocker_agent::context::{Context, edits};
+use flocker_agent::prediction::Prediction;
 use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode, Progress};
 use flocker_base::{Name, ServiceId};
@@ -124,6 +125,14 @@ pub async fn stop(
     Box::pin(lifecycle::set_stopped(cx, &services, true, progress)).await?;
     catch_up(cx).await;
     Ok(())
+}
+
+/// What [`stop`] does to the containers.
+pub fn predict_stop(prediction: &mut Prediction<'_>, project: &Name) {
+    for service in Definitions::read(prediction.view(), project).services.keys() {
+        prediction.set_stopped(service, true);
+    }
+    prediction.settle();
 }
 
 async fn hold(cx: &Context, project: &Name, services: &BTreeSet<Name>) -> Result<(), ApiError> {

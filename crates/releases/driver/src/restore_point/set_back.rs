@@ -205,6 +205,11 @@ impl DataPlan {
         Ok(plan)
     }
 
+    /// The volumes that go back, wholly or in part.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        self.targets.iter().map(|target| target.id)
+    }
+
     fn note(&mut self, volume: &Name, fate: Option<Fate>) {
         self.fates.extend(fate.map(|fate| VolumeFate { volume: volume.clone(), fate }));
     }

@@ -190,14 +190,14 @@ async fn a_project_from_before_an_upgrade_moves_only_in_a_rebalance() {
     cluster.up(SHOP).await;
     let offer = plan().await;
     assert_eq!(offer.moves[0].reason, "it joins the rest of project test");
-    assert!(
-        offer.notes[0].contains("would be kept together, which may move cache, web"),
-        "{offer:?}"
-    );
+    assert!(offer.notes[0].contains("would be kept together"), "{offer:?}");
     sleep(WHILE).await;
     assert_eq!(instances(&cluster, "test", None).await, before);
 
     ask(&cluster, PlacementRequest::Rebalance { dry_run: false }).await.expect("a report");
     home(&cluster, "test", None).await;
+    let after = instances(&cluster, "test", None).await;
+    let starts = offer.containers.iter().map(|change| usize::from(change.starts)).sum::<usize>();
+    assert_eq!(starts, after.iter().filter(|instance| !before.contains(instance)).count());
     assert_eq!(plan().await.summary, "no move would improve the placement");
 }

@@ -118,6 +118,7 @@ impl Plan {
             warnings: self.warnings.clone(),
             services: names.map(|name| (name.clone(), self.ran.release_of(name))).collect(),
             volumes: Vec::new(),
+            containers: Vec::new(),
         }
     }
 }
