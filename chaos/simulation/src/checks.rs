@@ -18,6 +18,7 @@ pub(crate) mod machines;
 pub(crate) mod members;
 pub(crate) mod memory;
 pub(crate) mod pair;
+pub(crate) mod plans;
 pub(crate) mod promises;
 pub(crate) mod removal;
 mod restored;
@@ -67,6 +68,8 @@ pub(crate) enum Check {
     OneAddressHolder,
     SuccessHappened,
     RefusalChangedNothing,
+    /// On a healthy cluster, an operation stops and starts exactly the containers that its dry run and result name.
+    ContainersAsPlanned,
     /// While status shows no problem, any node can die.
     FailoverAsPromised,
     /// Status reports no outage because a live node answers late.

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use flocker::api::ErrorCode;
 use flocker_simulator::now;
+use serde_json::Value;
 use tokio::time::timeout;
 
 pub(crate) mod catalog;
 #[cfg(test)]
 mod tests;
 
-use crate::checks::data;
 use crate::checks::promises::{Promise, Watch};
+use crate::checks::{data, plans};
 use crate::cluster::{self, Client, Finished};
 use crate::effects::{Effects, value_of};
 use crate::faults::KILLED_CLIENT;
@@ -84,7 +85,9 @@ impl Command {
         Ok(report.stdout)
     }
 
+    /// Runs it once, after its dry run.
     pub(crate) async fn attempt(&self) -> Report {
+        let plan = Box::pin(plans::dry_run(self)).await;
         let text = format!("{}: flocker {}", self.via.name, self.line);
         let number =
             history().begin(self.name, self.project, Effects::of(&self.line), text.clone());
@@ -98,7 +101,15 @@ impl Command {
             history.end_silently(fault, Outcome::Done);
             history.end_silently(number, Outcome::Unknown);
             let [stdout, stderr] = [String::new(), String::new()];
-            return Report { number, text, outcome: Outcome::Unknown, code: None, stdout, stderr };
+            return Report {
+                number,
+                text,
+                outcome: Outcome::Unknown,
+                code: None,
+                stdout,
+                stderr,
+                plan,
+            };
         };
         // A command that has reported a step, or says that it is half done, has not refused as a whole.
         let has_acted = stdout.lines().any(|line| !line.starts_with("Project "))
@@ -109,7 +120,7 @@ impl Command {
             _ if is_refused => Outcome::Refused,
             _ => Outcome::Unknown,
         };
-        let report = Report { number, text, outcome, code: Some(code), stdout, stderr };
+        let report = Report { number, text, outcome, code: Some(code), stdout, stderr, plan };
         history().end(number, outcome, &report.error().unwrap_or("ok".to_owned()));
         match outcome {
             Outcome::Done => {
@@ -136,6 +147,8 @@ pub(crate) struct Report {
     code: Option<u8>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
+    /// The JSON of its dry run, or null.
+    pub(crate) plan: Value,
 }
 
 impl Report {

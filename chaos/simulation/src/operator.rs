@@ -60,7 +60,10 @@ pub(crate) async fn obey(mut command: Command) -> Report {
     }
     for _ in 0..MAX_ATTEMPTS {
         let Some(line) = move_in(&report.stderr) else { break };
-        let moved = Command::advised(command.via, &line).attempt().await;
+        let mut moved = Command::advised(command.via, &line).attempt().await;
+        if moved.stderr.contains("two members") {
+            moved = Command::advised(command.via, &format!("{line} --force")).attempt().await;
+        }
         if moved.error().is_some() {
             break;
         }

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 mod next_day;
 pub(crate) mod plan;
+mod rehearsal;
 mod schedule;
 mod way_back;
 
@@ -67,6 +68,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     set_up(plan).await.map_err(|why| format!("at the start, {why}"))?;
     sleep(cluster::TICK).await;
     lasting::remember_storage();
+    Box::pin(rehearsal::run(plan)).await;
     schedule::run(plan, selected).await;
     history().note("", "all faults have ended");
     conversions::wait().await;

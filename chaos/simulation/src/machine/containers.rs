@@ -233,6 +233,7 @@ impl Containers {
         container.note(&format!("starts release {}", container.release));
         checks::on_start(&container);
         checks::layers::on_start(&container);
+        checks::plans::on_start(&container);
         if container.is_job() {
             let fails = matches!(container.bug(), Some(Bug::Exits | Bug::JobFails));
             container.exit = Some((now() + seconds(0.3..6.0), Ended::Code(fails.into())));
@@ -279,7 +280,9 @@ impl Containers {
 
     pub(crate) fn end(&mut self, service: ServiceId, how: Ended) {
         let Some(container) = self.running.remove(&service) else { return };
-        if !container.is_stopping {
+        if container.is_stopping {
+            checks::plans::on_stop(&container);
+        } else {
             container.note(&format!("exits ({how})"));
         }
         checks::layers::of(self.node).exit(service);

@@ -22,6 +22,7 @@ const CRASHING_RELEASE: &str = "crashing release";
 const SLOW_MIGRATION: &str = "slow migration";
 pub(crate) const FROM_REPLICA: &str = "replace from replica";
 pub(crate) const RETURN_TO_POINT: &str = "return to a point";
+pub(crate) const STOPPED_RESTORE: &str = "stopped restore";
 const MAX_MACHINES: usize = 4;
 
 pub(crate) struct Operation {
@@ -78,7 +79,7 @@ pub(crate) const DISRUPTIVE: &[Operation] = &[
     operation("branch drop", "volume branch drop BRANCH --yes").after(&["snapshot rollback"]),
     operation("volume restore", "-p backup restore VOLUME --replace").promises(|it| Some(Promise::Restored(it.writer))),
     operation("project restore", "-p backup restore --replace").after(&["backup"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
-    operation("stopped restore", "-p backup restore --replace --no-start").promises(|it| Some(Promise::Stopped(it.service))),
+    operation(STOPPED_RESTORE, "-p backup restore --replace --no-start").promises(|it| Some(Promise::Stopped(it.service))),
     operation("project rollback", "-p rollback --all --yes").after(&["deploy"]),
     operation("project data rollback", "-p rollback --all --data --yes").after(&["deploy"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
     operation(RETURN_TO_POINT, "-p rollback --all --point POINT --data --yes").after(&["restore point"]).promises(|it| Some(Promise::ProjectRestored(it.writer))),
@@ -260,6 +261,10 @@ impl Operation {
 
     const fn promises(self, promise: fn(&Target) -> Option<Promise>) -> Self {
         Self { promise, ..self }
+    }
+
+    pub(crate) fn has_dry_run(&self) -> bool {
+        crate::checks::plans::has_dry_run(self.template.trim_start_matches("-p "))
     }
 
     pub(crate) fn uses_backups(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::operations::catalog::{
     self, DISRUPTIVE, EMERGENCY, FROM_REPLICA, Operation, QUIET, RETURN_TO_POINT,
 };
 use crate::projects::{PAIR, SHOP, STORE, Variant};
-use crate::random::{pick, seconds, within};
+use crate::random::{pick, seconds, try_pick, within};
 
 /// One in so many seeds has a long outage.
 const OUTAGE_EVERY: u64 = 8;
@@ -22,6 +22,8 @@ pub(super) struct Plan {
     pub(super) has_address: bool,
     pub(super) operators: usize,
     pub(super) operations: Vec<&'static Operation>,
+    /// These first run alone on the healthy cluster.
+    pub(super) rehearsed: Vec<&'static Operation>,
     /// If there are any, a node is gone for long, and an operator uses these.
     pub(super) emergency: Vec<&'static Operation>,
     /// How many faults there can be at once.
@@ -66,6 +68,14 @@ fn choose_names(seed: u64) -> Vec<&'static str> {
         catalog::all().filter(|operation| names.contains(&operation.name)).collect();
     names.extend(chosen.iter().flat_map(|operation| operation.prerequisites));
     names
+}
+
+/// One of the seed's own operations that has a dry run. With `adds_other` also any that needs no backup.
+fn choose_rehearsed(enabled: &[&'static Operation], adds_other: bool) -> Vec<&'static Operation> {
+    let all = || DISRUPTIVE.iter().filter(|operation| operation.has_dry_run());
+    let own = try_pick(all().filter(|it| enabled.iter().any(|own| own.name == it.name)));
+    let other = adds_other.then(|| pick(all().filter(|operation| !operation.uses_backups())));
+    other.into_iter().chain(own).collect()
 }
 
 impl Plan {
@@ -113,6 +123,7 @@ impl Plan {
                 1..8 => Ending::Lasting(pick(lasting::ALL)),
                 _ => Ending::PowerLoss,
             },
+            rehearsed: choose_rehearsed(&operations, only.is_empty()),
             operations,
             emergency,
             faults,
