@@ -58,6 +58,8 @@ pub struct Effects {
     pub not_compared: BTreeSet<String>,
     /// The services that are not started again after an error, a failover or a reboot.
     pub tasks: BTreeSet<String>,
+    /// The services without a volume that get a lease.
+    pub singletons: BTreeSet<String>,
     /// The projects that are clones.
     pub clones: BTreeSet<String>,
 }

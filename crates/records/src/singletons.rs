@@ -1,13 +1,17 @@
-//! What the map says of the lease of a singleton. Pure. It tells which lease that is, and who votes on it. Only
-//! those voters decide who holds it.
+//! Which services are singletons, which lease each has, and who votes on it. Pure. Only those voters decide who
+//! holds it.
 
 use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::map::MapView;
-use flocker_model::{VoterConfig, Voters};
+use flocker_model::{ServiceSpec, VoterConfig, Voters};
+use flocker_plan::model::Decode as _;
 use serde::{Deserialize, Serialize};
 
 use crate::annotations::{SINGLETON, SINGLETON_PROPOSAL};
+use crate::lifecycle::{self, tasks};
 use crate::nodes::is_removed;
+use crate::updates;
+use crate::view::networks_of;
 
 /// How the id of such a lease begins. A volume's has its time of creation there.
 const LEASE_PREFIX: [u8; 6] = [0xfe; 6];
@@ -55,6 +59,26 @@ impl Claim {
     pub fn is_void(&self, view: &MapView) -> bool {
         !self.has_quorum(|voter| !is_removed(view, voter))
     }
+}
+
+/// Whether this is a single container that is updated stop-first, and to which nothing connects.
+pub fn is_singleton(view: &MapView, service: &ServiceSpec) -> bool {
+    service.instances == 1
+        && service.engine.container().is_some_and(|container| container.port.unwrap_or(0) == 0)
+        && !service.options().global
+        && updates::policy(view, service.id).stop_first
+        && lifecycle::listens(view, service) != Some(true)
+        && networks_of(view).published().all(|(_, own, _)| own.id != service.id)
+}
+
+/// Whether a service runs only under a lease of its own. A task gets no successor, so it is never frozen.
+pub fn needs_lease(view: &MapView, service: ServiceId) -> bool {
+    view.service(&service).map(|listed| &listed.spec).is_some_and(|spec| {
+        spec.volume.is_none()
+            && is_singleton(view, spec)
+            && !spec.options().is_one_off_only()
+            && !tasks::runs_once(view, spec)
+    })
 }
 
 pub fn is_lease(id: VolumeId) -> bool {

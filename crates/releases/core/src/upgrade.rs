@@ -12,6 +12,7 @@ use flocker_plan::deploy::key_of_member;
 use flocker_plan::deploy::project::unit;
 use flocker_protocol::upgrade::{Effects, ProjectFile, Question};
 use flocker_records::lifecycle::{self, tasks};
+use flocker_records::singletons::needs_lease;
 use flocker_records::view::sites_of;
 use flocker_routes_core::sites::Inherited;
 
@@ -29,6 +30,8 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
     effects.ssh_routes.extend(keys.filter(|key| is_ssh(key)).map(url));
     let services = view.services().filter(|service| loses_restarts(view, service));
     effects.tasks.extend(services.map(|service| service.name.to_string()));
+    let singletons = view.services().filter(|service| needs_lease(view, service.id));
+    effects.singletons.extend(singletons.map(|service| service.name.to_string()));
     let mut added = BTreeSet::new();
     for project in view.projects().map(|listed| &listed.spec) {
         if project.cloned_from.is_some() {

@@ -7,39 +7,16 @@
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, ServiceId, StoreId, VolumeId};
-use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
-use flocker_plan::model::Decode as _;
-use flocker_records::lifecycle::{self, tasks};
 use flocker_records::nodes::is_removed;
-use flocker_records::view::networks_of;
-use flocker_records::{singletons, updates};
+use flocker_records::singletons;
+pub use flocker_records::singletons::{is_singleton, needs_lease};
 
 pub(super) mod lease;
 pub(super) mod proposal;
 
 use crate::context::Context;
 use crate::context::capabilities::{Capability, lacks};
-
-/// Whether this is a single container that is updated stop-first, and to which nothing connects.
-pub fn is_singleton(view: &MapView, service: &ServiceSpec) -> bool {
-    service.instances == 1
-        && service.engine.container().is_some_and(|container| container.port.unwrap_or(0) == 0)
-        && !service.options().global
-        && updates::policy(view, service.id).stop_first
-        && lifecycle::listens(view, service) != Some(true)
-        && networks_of(view).published().all(|(_, own, _)| own.id != service.id)
-}
-
-/// Whether a service runs only under a lease of its own. A task gets no successor, so it is never frozen.
-pub(super) fn needs_lease(view: &MapView, service: ServiceId) -> bool {
-    view.service(&service).map(|listed| &listed.spec).is_some_and(|spec| {
-        spec.volume.is_none()
-            && is_singleton(view, spec)
-            && !spec.options().is_one_off_only()
-            && !tasks::runs_once(view, spec)
-    })
-}
 
 /// The lease under which the service may run on this node now.
 pub fn valid_lease(cx: &Context, service: ServiceId) -> Option<VolumeId> {

@@ -122,7 +122,7 @@ const OF_0_5: [Change; 6] = [
     },
 ];
 
-const OF_0_6: [Change; 19] = [
+const OF_0_6: [Change; 20] = [
     Change {
         name: "storage-driver",
         advice: "These nodes can run no container until Docker uses overlay2 there. \
@@ -147,6 +147,12 @@ const OF_0_6: [Change; 19] = [
         advice: "These services have no restart policy. They will not be restarted after an error, nor, \
             unless they are servers, after a failover or a reboot. Give each worker 'restart: always'.",
         affects: |facts| facts.effects.tasks.clone(),
+    },
+    Change {
+        name: "singletons",
+        advice: "These services will be frozen while their agent is down or cut off from most nodes. \
+            Give 'update_config.order: start-first' to one that should rather run twice.",
+        affects: |facts| facts.effects.singletons.clone(),
     },
     Change {
         name: "history",
