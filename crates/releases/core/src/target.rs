@@ -6,8 +6,8 @@ use flocker_gossip::map::typed::Typed as _;
 use flocker_manifest::route::rules::has_own_rule;
 use flocker_model::{ServiceSpec, VolumeSpec};
 use flocker_records::lifecycle::{self, Phase};
-use flocker_records::updates;
 use flocker_records::view::is_from_file;
+use flocker_records::{trials, updates};
 
 use crate::definitions::{Definitions, Route, essence};
 use crate::{Body, Release, origins, passes, rivals, whole};
@@ -108,6 +108,15 @@ impl Target {
         };
         let found = self.body.definitions.specs().filter_map(|spec| view.service(&spec.id));
         found.filter(|service| has_failed(service)).map(|service| service.name.clone()).collect()
+    }
+
+    /// Whether a new version has started on a volume and has not been ready, so that the data may be half converted.
+    pub fn is_converting(&self, view: &MapView) -> bool {
+        let mut found = self.body.definitions.specs().filter_map(|spec| view.service(&spec.id));
+        found.any(|service| {
+            updates::pending(view, service).is_some()
+                && trials::undecided(view, service).is_some_and(|trial| !trial.was_ready)
+        })
     }
 }
 

@@ -411,7 +411,7 @@ impl Draft {
         }
         if let Some(parent) = Target::read(&view, project) {
             release.has_failed_parent = !parent.failed(&view).is_empty();
-            self.inherit_undo(&view, &mut release, &parent.release);
+            self.inherit_undo(&view, &mut release, &parent);
             annotations.extend(self.backup_policies(&view, &parent.body.definitions));
         }
         if still_held != held(&view, project) {
@@ -421,10 +421,12 @@ impl Draft {
         cx.map.edit_annotated(&self.dismissals(&view), &annotations).map_err(|error| of_map(&error))
     }
 
-    fn inherit_undo(&self, view: &MapView, release: &mut Release, parent: &Release) {
+    fn inherit_undo(&self, view: &MapView, release: &mut Release, parent: &Target) {
+        let is_converting = parent.is_converting(view);
+        let parent = &parent.release;
         let has_failed =
             release.has_failed_parent || (parent.cause == Cause::Down && parent.has_failed_parent);
-        let is_retry = has_failed
+        let is_retry = (has_failed || is_converting)
             && matches!(self.cause, Cause::Deploy | Cause::Down)
             && parent.undo.release.is_some()
             && release.created.saturating_since(parent.undo.first_attempt) < RETRY_WINDOW;

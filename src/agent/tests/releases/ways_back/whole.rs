@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use flocker_plan::model::Decode as _;
 use flocker_protocol::releases::Rollback;
+use flocker_records::trials;
 use flocker_releases::services::mark_stopped;
 use serde_json::json;
 use tokio::time::sleep;
@@ -56,6 +57,26 @@ async fn a_mix_has_a_stateless_update_only_if_that_has_been_ready() {
         roll_back(&cluster.nodes[0], Rollback { data: false, ..to(None) }).await.unwrap();
         assert_eq!([version(&cluster, "db"), version(&cluster, "web")], expected, "{command}");
     }
+}
+
+#[tokio::test]
+async fn a_release_that_is_replaced_while_it_converts_its_data_is_no_way_back() {
+    let cluster = start(1, &ALL).await;
+    let node = &cluster.nodes[0];
+    let mut converting = file("2", &ALL);
+    converting["services"]["db"]["command"] = json!([NEVER_READY]);
+    converting["services"]["db"]["deploy"] = json!({"update_config": {"monitor": "60s"}});
+    release(&cluster, &converting).await;
+    eventually("the new version runs", async || {
+        trials::undecided(&node.cx.map_view(), &node.service("db"))
+    })
+    .await;
+    cluster.running("db").await;
+    cluster.touch("db", "/data", "half");
+    deploy(&cluster, "3", &ALL).await;
+    roll_back(node, to(None)).await.unwrap();
+    assert_eq!([version(&cluster, "db"), version(&cluster, "web")], ["1", "1"]);
+    assert_eq!(cluster.files("db", "/data"), [""; 0]);
 }
 
 #[tokio::test]
