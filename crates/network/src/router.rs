@@ -225,9 +225,8 @@ impl Router {
         namespace.sysctl("ipv4/conf/tunnel/rp_filter", "0")?;
         let socket = transparent(&namespace, Type::STREAM)?;
         socket.set_reuse_address(true)?;
-        socket.set_tcp_keepalive(
-            &socket2::TcpKeepalive::new().with_time(std::time::Duration::from_secs(60)),
-        )?;
+        socket
+            .set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(Duration::from_secs(60)))?;
         socket.bind(&SocketAddrV4::new(Ipv4Addr::LOCALHOST, PROXY_PORT).into())?;
         socket.listen(4096)?;
         Ok(Self {
