@@ -9,7 +9,7 @@ use crate::model::Decode as _;
 type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
 
 /// Those rows of `docs/DIFFERENCES.md` that depend on the service.
-const DIFFERENCES: [(Applies, &str); 7] = [
+const DIFFERENCES: [(Applies, &str); 6] = [
     (
         |_, container| container.cluster_socket().is_some(),
         "the Docker socket is a read-only list of the containers in its networks on all nodes; 'x-flocker: {docker-socket: node}' gives the real one",
