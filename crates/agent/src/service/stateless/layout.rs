@@ -191,7 +191,9 @@ fn jobs(view: &MapView, nodes: &[Node]) -> BTreeMap<ServiceId, StoreId> {
     for node in nodes {
         for runs in &node.runs {
             let service = view.service(&runs.service).map(|listed| &listed.spec);
-            if service.is_some_and(|spec| spec.options().job && is_current(view, spec, runs)) {
+            if service.is_some_and(|spec| spec.options().job && is_current(view, spec, runs))
+                && !singletons::is_deposed(view, runs.service, node.store)
+            {
                 let runner = jobs.entry(runs.service).or_insert(node.store);
                 *runner = node.store.min(*runner);
             }
