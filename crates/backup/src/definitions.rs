@@ -48,6 +48,7 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
     all.is_what_ran = true;
     let (mut absent, mut differs) = (Vec::new(), false);
     let mut secrets = Vec::new();
+    let mut exit_codes = BTreeMap::new();
     for index in 0..all.services.len() {
         let saved = &all.services[index].spec;
         let Some((project, listed)) = all.service_owner(saved).zip(view.service(&saved.id)) else {
@@ -55,7 +56,7 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
         };
         let ran = ran::definition(&view, project, listed);
         let code = ran.as_ref().and_then(|spec| lifecycle::tasks::outcome(&view, spec));
-        all.exit_codes.extend(code.map(|code| (saved.id, code)));
+        exit_codes.extend(code.map(|code| (saved.id, code)));
         match ran {
             None => absent.push(saved.id),
             Some(spec) if spec == listed.spec => {
@@ -72,6 +73,7 @@ pub fn capture(cx: &Context, settings: Option<&Settings>) -> Definitions {
         }
     }
     all.secrets.extend(secrets);
+    all.exit_codes = exit_codes;
     if differs || !absent.is_empty() {
         all.remove_services(&absent);
         ran::drop_absent_dependencies(all.services.iter_mut().map(|it| &mut it.spec).collect());
