@@ -21,7 +21,7 @@ use flocker_agent::context::lookup::require_member;
 use flocker_agent::volume::pending_edits::master_of;
 use flocker_api::{ApiError, Duplex, ErrorCode, Progress, StepState, VolumeChanged};
 use flocker_base::clock::millis;
-use flocker_base::{BootTime, Name, StoreId, VolumeId};
+use flocker_base::{BootTime, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_protocol::lifecycle::{Lifecycle, Restarted, Verb};
 use flocker_protocol::link::{self, Link, Signaller};
