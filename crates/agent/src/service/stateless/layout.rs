@@ -98,6 +98,8 @@ pub enum Stay {
     NoRequests,
     /// Its successor could start only after it has stopped.
     OwnFiles,
+    /// The same, although it has opened some port, as for its metrics.
+    Singleton,
 }
 
 impl fmt::Display for Stay {
@@ -105,6 +107,7 @@ impl fmt::Display for Stay {
         f.write_str(match self {
             Self::NoRequests => "it takes no requests",
             Self::OwnFiles => "it has files outside volumes",
+            Self::Singleton => "it must stop before its successor starts",
         })
     }
 }
@@ -116,6 +119,9 @@ pub fn stay(view: &MapView, service: &ServiceSpec, node: &Node) -> Option<Stay> 
 
     if !view.memoized(TakesRequests(service.id), || lifecycle::takes_requests(view, service)) {
         return Some(Stay::NoRequests);
+    }
+    if is_singleton(view, service) {
+        return Some(Stay::Singleton);
     }
     let may_pause =
         rules_of(view, service).is_some_and(|rules| rules.rebalance == Some(RebalanceMode::Auto));

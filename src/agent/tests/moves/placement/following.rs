@@ -8,6 +8,8 @@ use std::time::Duration;
 use flocker_agent::context::colocation;
 use flocker_agent::service::stateless::layout::{self, Layout};
 use flocker_base::StoreId;
+use flocker_records::annotations::STARTUP;
+use flocker_records::startup::Startup;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -97,6 +99,22 @@ async fn every_node_can_tell_of_files_that_were_just_written() {
 
     let layout = Layout::new(&asker.cx, &view, colocation::all(&asker.cx), &nodes);
     assert_eq!(layout.shares(&view, &asker.service("wiki")), [(home.cx.me, 1)].into());
+}
+
+#[tokio::test]
+async fn a_singleton_stays_although_it_opens_a_port() {
+    let cluster = deployed("services: {beat: {image: worker, restart: always}}").await;
+    let (node, _) = cluster.running("beat").await;
+    let beat = node.service("beat");
+    let mut learnt = Startup::default();
+    learnt.ports.insert(9100);
+    node.cx.map.edit_annotated(&[], &[STARTUP.set(&beat.id, &learnt)]).expect("writes");
+    let view = eventually("the map has the port", async || {
+        Some(node.cx.map_view()).filter(|view| Startup::of(view, beat.id).has_other_ports())
+    })
+    .await;
+    let stay = layout::stay(&view, &beat, &layout::own_node(&node.cx));
+    assert_eq!(stay, Some(layout::Stay::Singleton));
 }
 
 #[tokio::test]
