@@ -97,6 +97,13 @@ pub(crate) fn listening_ports(cx: &Context, instance: ServiceId) -> Option<BTree
     sockets::listening_ports(&namespace).ok()
 }
 
+/// Whether a local instance is being stopped. That is so before its ports close.
+pub(crate) fn is_stopping(cx: &Context, instance: ServiceId) -> bool {
+    let containers = &mut cx.network.local().containers;
+    let own = containers.iter_mut().find(|it| it.stage == Stage::Active && it.instance == instance);
+    own.is_some_and(|own| state(cx, own).is_stopping)
+}
+
 /// Whether a local instance has a TCP connection that it has opened itself, or has just closed one. False if its
 /// sockets cannot be seen.
 pub(crate) async fn reaches_out(cx: &Context, instance: ServiceId) -> bool {

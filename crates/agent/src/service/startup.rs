@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::network::probes::listening_ports;
+use crate::network::probes::{is_stopping, listening_ports};
 use crate::state::changes::Changes;
 
 /// The shortest and the longest pause between two looks at an instance that is starting.
@@ -234,6 +234,7 @@ impl<'a> Start<'a> {
                 open.remove(&self.instance.address.port());
                 (open, used.clone(), is_young)
             });
+            let seen = seen.filter(|_| !is_stopping(self.cx, self.instance.service));
             // Instances that differ would otherwise overwrite each other for ever.
             if seen != last
                 && let Some((open, ..)) = &seen
