@@ -20,9 +20,6 @@ pub fn http(bytes: &[u8]) {
     equivalence::response(bytes);
     crate::http::grpc_stream::read_any(bytes);
     assert!(http_start::Kind::of(bytes).is_none_or(|(_, length)| length <= bytes.len()));
-    if let Some(http_start::Reply::Continue(length)) = http_start::Reply::of(bytes) {
-        assert!(length <= bytes.len());
-    }
 }
 
 /// What [`http()`] begins with.

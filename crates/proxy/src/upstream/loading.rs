@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::{MutexGuard, Notify};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::codec::http_start::{Kind, MAX_REPLY_BYTES, Reply, expect_continue};
+use crate::codec::http_start::Kind;
 use crate::io::peek;
 use crate::upstream::source::Connector;
 
@@ -30,6 +30,8 @@ const BUSY_FACTOR: u32 = 4;
 const PAUSES: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// A server has loaded after so many answers without a 503. One is too few: some paths may work from the start.
 const ENOUGH_ANSWERS: u8 = 8;
+/// The length of `HTTP/1.1 503`.
+const STATUS_BYTES: usize = 12;
 
 /// The ports that are watched.
 #[derive(Debug, Default)]
@@ -43,7 +45,7 @@ pub struct LoadingWatch(Arc<Port>);
 pub(super) struct Port {
     opened: Instant,
     deadline: Instant,
-    /// How long other requests, and a body, wait for an answer.
+    /// How long other requests wait for an answer.
     patience: Duration,
     state: Mutex<State>,
     turn: tokio::sync::Mutex<()>,
@@ -61,7 +63,6 @@ struct State {
     answers: u8,
     has_answered: bool,
     has_refused: bool,
-    ignores_expect: bool,
     /// The instance is gone, and another may have its address.
     is_gone: bool,
 }
@@ -179,39 +180,28 @@ impl Port {
         }
     }
 
-    /// Looks at the response, and leaves it unread. `None` if there is none, or the server waits for the body.
-    async fn reply(
-        &self,
-        server: &TcpStream,
-        kind: Kind,
-        turn: &mut Option<Turn<'_>>,
-    ) -> Option<Reply> {
-        let mut bytes = vec![0; MAX_REPLY_BYTES];
-        let mut reply = pin!(peek::until(server, &mut bytes, |it| Ok(Reply::of(it))));
+    /// Whether the response is a 503. It is left unread. `None` if none comes.
+    async fn is_refused(&self, server: &TcpStream, turn: &mut Option<Turn<'_>>) -> Option<bool> {
+        let mut line = [0; STATUS_BYTES];
+        let mut status = pin!(peek::until(server, &mut line, |it| {
+            Ok((it.len() == STATUS_BYTES)
+                .then(|| it.starts_with(b"HTTP/1.") && it.ends_with(b" 503")))
+        }));
         let patience = self.patience * if self.state().has_refused { BUSY_FACTOR } else { 1 };
-        if let Ok(reply) = timeout(patience, &mut reply).await {
-            return reply.ok();
+        if let Ok(is_refused) = timeout(patience, &mut status).await {
+            return is_refused.ok();
         }
-        locked(&self.state).ignores_expect |= kind.has_body();
         self.note_answer(turn.take());
-        if kind.has_body() {
-            return None;
-        }
-        timeout_at(self.deadline, reply).await.ok()?.ok()
+        timeout_at(self.deadline, status).await.ok()?.ok()
     }
 }
 
 impl Target {
     /// Sends a request's head until the server takes it, or its 503 is for the client. Returns the connection on
     /// which the body is to be written, and the response to be read.
-    async fn deliver(
-        self,
-        head: Vec<u8>,
-        mut kind: Kind,
-        unused: TcpStream,
-    ) -> io::Result<TcpStream> {
+    async fn deliver(self, head: Vec<u8>, kind: Kind, unused: TcpStream) -> io::Result<TcpStream> {
         let port = &*self.port;
-        let repeatable = kind.may_repeat(true).then(|| Arc::clone(&port.repeatable));
+        let repeatable = (kind == Kind::Idempotent).then(|| Arc::clone(&port.repeatable));
         let mut unused = Some(unused);
         let mut must_wait = !port.state().has_answered;
         loop {
@@ -226,33 +216,21 @@ impl Target {
                 Some(server) => server,
                 None => self.connect().await?,
             };
-            if kind == Kind::Body && port.state().ignores_expect {
-                kind = Kind::Opaque;
-            }
-            let expecting = (kind == Kind::Body).then(|| expect_continue(&head));
-            server.write_all(expecting.as_ref().unwrap_or(&head)).await?;
+            server.write_all(&head).await?;
             if kind == Kind::Opaque {
                 port.note_unread(turn);
                 return Ok(server);
             }
-            let reply = port.reply(&server, kind, &mut turn).await;
-            match reply {
-                Some(Reply::Unavailable { declines_body }) => {
+            let is_refused = port.is_refused(&server, &mut turn).await;
+            match is_refused {
+                Some(true) => {
                     port.note_refusal();
                     must_wait = true;
-                    if kind.may_repeat(declines_body) && port.has_time() {
+                    if repeatable.is_some() && port.has_time() {
                         continue;
                     }
                 }
-                Some(Reply::ExpectationFailed) if kind == Kind::Body => {
-                    locked(&port.state).ignores_expect = true;
-                    continue;
-                }
-                Some(Reply::Continue(length)) if kind == Kind::Body => {
-                    port.note_answer(turn);
-                    server.read_exact(&mut vec![0; length]).await?;
-                }
-                Some(_) => port.note_answer(turn),
+                Some(false) => port.note_answer(turn),
                 None => {}
             }
             return Ok(server);

@@ -14,16 +14,6 @@ use crate::harness::{HOST, Mesh, Node, config, epoch, eventually, raw, raw_backe
 
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// What it does with `Expect: 100-continue`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expect {
-    /// It asks for the body only once it has loaded.
-    Honoured,
-    AlwaysContinues,
-    Ignored,
-    Fails,
-}
-
 #[derive(Default)]
 struct Server {
     has_loaded: AtomicBool,
@@ -33,27 +23,15 @@ struct Server {
 
 impl Server {
     /// `/live` works from the start. Returns whether the connection stays open.
-    async fn answer(&self, stream: &mut TcpStream, expect: Expect) -> bool {
+    async fn answer(&self, stream: &mut TcpStream) -> bool {
         let head = read_head(stream).await;
         let Some((line, _)) = head.split_once(" HTTP/1.1\r\n") else { return false };
-        let expects = head.contains("Expect: 100-continue\r\n");
         let is_ready = self.has_loaded.load(Relaxed) || line.ends_with("/live");
-        let is_refused = expects && expect == Expect::Fails;
-        let is_declined = expects && expect == Expect::Honoured && !is_ready;
         let mut body = head.split_once("\r\n\r\n").expect("a whole head").1.to_owned();
-        if head.to_lowercase().contains("content-length: 2") && !is_refused && !is_declined {
-            if expects && expect != Expect::Ignored {
-                stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await.expect("writes");
-            }
-            while body.len() < 2 {
-                body.push(stream.read_u8().await.expect("the body comes").into());
-            }
+        while head.to_lowercase().contains("content-length: 2") && body.len() < 2 {
+            body.push(stream.read_u8().await.expect("the body comes").into());
         }
-        let status = match (is_refused, is_ready) {
-            (true, _) => 417,
-            (_, true) => 200,
-            _ => 503,
-        };
+        let status = if is_ready { 200 } else { 503 };
         let entry = format!("{status} {line} {body}");
         self.log.lock().expect("lock").push(entry.trim_end().to_owned());
         let stays_open = status == 200 && !head.contains("Connection: close");
@@ -82,18 +60,17 @@ impl Server {
 }
 
 /// Starts a server behind a new node.
-async fn start(mesh: &Mesh, expect: Expect, limit: Duration) -> (Arc<Server>, Node, LoadingWatch) {
+async fn start(mesh: &Mesh, limit: Duration) -> (Arc<Server>, Node, LoadingWatch) {
     let server = Arc::<Server>::default();
     let serving = Arc::clone(&server);
     let address = raw_backend(mesh, move |_, mut stream| {
         let server = Arc::clone(&serving);
-        async move { while server.answer(&mut stream, expect).await {} }
+        async move { while server.answer(&mut stream).await {} }
     })
     .await;
     let node = mesh.node(1, config()).await;
     node.route(Place::Local { address, epoch: epoch(1) });
-    let patience = if expect == Expect::Ignored { Duration::from_millis(10) } else { WITHIN };
-    let watch = node.proxy.watch_loading(address, patience, limit);
+    let watch = node.proxy.watch_loading(address, WITHIN, limit);
     (server, node, watch)
 }
 
@@ -111,7 +88,7 @@ async fn ask(at: SocketAddr, line: &str, body: &str) -> String {
 async fn held_requests_are_served_once_on_routes_and_ports_through_any_node() {
     for (is_remote, is_port) in [(false, false), (false, true), (true, false), (true, true)] {
         let mesh = Mesh::new();
-        let (server, mut node, watch) = start(&mesh, Expect::Honoured, WITHIN).await;
+        let (server, mut node, watch) = start(&mesh, WITHIN).await;
         if is_remote {
             let host = node.id;
             node = mesh.node(2, config()).await;
@@ -120,14 +97,14 @@ async fn held_requests_are_served_once_on_routes_and_ports_through_any_node() {
         let at = if is_port { node.open_port(&mesh).await } else { node.address };
         let load = async {
             server.until_repeated("503 GET /page?a=1").await;
-            server.until_repeated("503 POST /query").await;
+            server.until_repeated("503 DELETE /item").await;
             assert!(watch.is_loading());
             server.has_loaded.store(true, Relaxed);
         };
-        let (page, query, ()) =
-            tokio::join!(ask(at, "GET /page?a=1", ""), ask(at, "POST /query", "up"), load);
-        assert_eq!([page, query], ["200", "200"]);
-        assert_eq!(server.served(), ["200 GET /page?a=1", "200 POST /query up"]);
+        let (page, item, ()) =
+            tokio::join!(ask(at, "GET /page?a=1", ""), ask(at, "DELETE /item", ""), load);
+        assert_eq!([page, item], ["200", "200"]);
+        assert_eq!(server.served(), ["200 DELETE /item", "200 GET /page?a=1"]);
         assert!(!watch.is_loading());
     }
 }
@@ -135,41 +112,36 @@ async fn held_requests_are_served_once_on_routes_and_ports_through_any_node() {
 #[tokio::test]
 async fn the_fast_path_holds_requests_although_one_path_works_from_the_start() {
     let mesh = Mesh::new();
-    let (server, node, _watch) = start(&mesh, Expect::Honoured, WITHIN).await;
-    let (mut reader, mut writer) = (node.client().await, node.client().await);
+    let (server, node, _watch) = start(&mesh, WITHIN).await;
+    let (mut reader, mut other) = (node.client().await, node.client().await);
     assert_eq!(reader.get("/live").await.status, 200);
     let load = async {
         server.until_repeated("503 GET /page").await;
-        server.until_repeated("503 POST /").await;
+        server.until_repeated("503 GET /item").await;
         server.has_loaded.store(true, Relaxed);
     };
-    let (page, query, ()) = tokio::join!(reader.get("/page"), writer.post("up"), load);
-    assert_eq!([page.status, query.status], [200, 200]);
-    assert_eq!(server.served(), ["200 GET /live", "200 GET /page", "200 POST / up"]);
+    let (page, item, ()) = tokio::join!(reader.get("/page"), other.get("/item"), load);
+    assert_eq!([page.status, item.status], [200, 200]);
+    assert_eq!(server.served(), ["200 GET /item", "200 GET /live", "200 GET /page"]);
 }
 
 #[tokio::test]
 async fn a_request_that_the_server_may_have_applied_is_never_sent_again() {
-    for (expect, body, log) in [
-        (Expect::Honoured, "", &["503 POST /pay"][..]),
-        (Expect::AlwaysContinues, "10", &["503 POST /pay 10"]),
-        (Expect::Ignored, "10", &["503 POST /pay 10"]),
-        (Expect::Fails, "10", &["417 POST /pay", "503 POST /pay 10"]),
-    ] {
+    for (body, entry) in [("", "503 POST /pay"), ("10", "503 POST /pay 10")] {
         let mesh = Mesh::new();
-        let (server, node, _watch) = start(&mesh, expect, WITHIN).await;
-        assert_eq!(ask(node.address, "POST /pay", body).await, "503", "{expect:?}");
-        assert_eq!(server.log(), log, "{expect:?}");
+        let (server, node, _watch) = start(&mesh, WITHIN).await;
+        assert_eq!(ask(node.address, "POST /pay", body).await, "503");
+        assert_eq!(server.log(), [entry]);
     }
 }
 
 #[tokio::test]
 async fn such_a_request_waits_while_another_finds_out() {
     let mesh = Mesh::new();
-    let (server, node, _watch) = start(&mesh, Expect::Honoured, WITHIN).await;
+    let (server, node, _watch) = start(&mesh, WITHIN).await;
     let payment = async {
         server.until_repeated("503 GET /page").await;
-        ask(node.address, "POST /pay", "").await
+        ask(node.address, "POST /pay", "10").await
     };
     let load = async {
         eventually("both are held", || server.log().len() >= 20).await;
@@ -177,20 +149,20 @@ async fn such_a_request_waits_while_another_finds_out() {
     };
     let (page, payment, ()) = tokio::join!(ask(node.address, "GET /page", ""), payment, load);
     assert_eq!([page, payment], ["200", "200"]);
-    assert_eq!(server.log().iter().filter(|entry| entry.contains("/pay")).count(), 1);
+    assert_eq!(server.served(), ["200 GET /page", "200 POST /pay 10"]);
 }
 
 #[tokio::test]
 async fn a_503_reaches_the_client_once_the_server_has_loaded_or_has_had_its_time() {
     let mesh = Mesh::new();
-    let (server, node, _watch) = start(&mesh, Expect::Honoured, WITHIN).await;
+    let (server, node, _watch) = start(&mesh, WITHIN).await;
     for _ in 0..8 {
         assert_eq!(ask(node.address, "GET /live", "").await, "200");
     }
     assert_eq!(ask(node.address, "GET /page", "").await, "503");
     assert_eq!(server.log().len(), 9);
 
-    let (_, node, watch) = start(&mesh, Expect::Honoured, Duration::from_millis(100)).await;
+    let (_, node, watch) = start(&mesh, Duration::from_millis(100)).await;
     assert_eq!(ask(node.address, "GET /page", "").await, "503");
     assert!(!watch.is_loading());
 }
@@ -198,7 +170,7 @@ async fn a_503_reaches_the_client_once_the_server_has_loaded_or_has_had_its_time
 #[tokio::test]
 async fn a_held_request_is_not_sent_to_the_next_owner_of_the_address() {
     let mesh = Mesh::new();
-    let (server, node, watch) = start(&mesh, Expect::Honoured, WITHIN).await;
+    let (server, node, watch) = start(&mesh, WITHIN).await;
     let end = async {
         server.until_repeated("503 GET /page").await;
         drop(watch);
