@@ -418,7 +418,7 @@ async fn the_plan_names_the_services_that_will_differ_from_docker_compose() {
         .notes
         .iter()
         .filter_map(|note| note.strip_prefix("unlike under Docker Compose")?.rsplit(' ').next());
-    assert_eq!(Vec::from_iter(named), ["(pair)", "(checked)", "(worker)"]);
+    assert_eq!(Vec::from_iter(named), ["(pair)", "(checked)"]);
 }
 
 #[tokio::test]

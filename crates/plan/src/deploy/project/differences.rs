@@ -9,7 +9,7 @@ use crate::model::Decode as _;
 type Applies = fn(&ServiceDraft, &ContainerSpec) -> bool;
 
 /// Those rows of `docs/DIFFERENCES.md` that depend on the service.
-const DIFFERENCES: [(Applies, &str); 6] = [
+const DIFFERENCES: [(Applies, &str); 5] = [
     (
         |_, container| container.cluster_socket().is_some(),
         "the Docker socket is a read-only list of the containers in its networks on all nodes; 'x-flocker: {docker-socket: node}' gives the real one",
@@ -36,12 +36,6 @@ const DIFFERENCES: [(Applies, &str); 6] = [
                 && container.check.as_ref().is_some_and(|check| check.test != ["NONE"])
         },
         "restarted if the health check has passed and then keeps failing",
-    ),
-    (
-        |draft, container| {
-            !has_volume(draft) && !is_replicated(draft) && container.port.unwrap_or(0) == 0
-        },
-        "a second instance can start while its node is cut off",
     ),
 ];
 
