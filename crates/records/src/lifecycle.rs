@@ -258,15 +258,15 @@ pub fn listens(view: &MapView, service: &ServiceSpec) -> Option<bool> {
         .filter(|_| previous.is_none_or(|previous| program(&previous.spec) == program(service)))
 }
 
-/// Whether it is a server: clients are led to it, or it has opened a port. It need not have had a client yet.
-/// A port that its file names counts until it has been found closed.
+/// Whether it is a server: clients are led to it, it has opened its main port, or another that is named or has had
+/// clients. A main port that its file names counts until it has been found closed.
 pub fn takes_requests(view: &MapView, service: &ServiceSpec) -> bool {
     let Some(container) = service.engine.container() else { return true };
     let seen_open = progress(view, service.id).listens;
     seen_open.unwrap_or_else(|| container.port.is_some_and(|port| port != 0))
         || service.health_path.is_some()
         || service.options().ensemble().is_some()
-        || Startup::of(view, service.id).has_other_ports()
+        || !Startup::of(view, service.id).ports.is_empty()
         || is_public(view, service)
 }
 

@@ -71,7 +71,8 @@ pub fn final_code(view: &MapView, service: &ServiceSpec, how: Ended, failures: u
     let terms = ExitTerms {
         policy: lifecycle::policy(service),
         failures,
-        has_listened: lifecycle::listens(view, service) == Some(true),
+        has_listened: lifecycle::listens(view, service) == Some(true)
+            || (how != Ended::Code(0) && lifecycle::takes_requests(view, service)),
         has_volume: service.volume.is_some(),
         update: pending(view, service).map(|pending| pending.policy.failure_action),
     };

@@ -78,8 +78,8 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
 async fn record_starts(cx: Arc<Context>) -> anyhow::Result<()> {
     let mut map = cx.map.watch();
     loop {
-        let (news, unhealthy) = look(&cx).await;
-        update(&cx, news, unhealthy).await;
+        let (news, annotations) = look(&cx).await;
+        update(&cx, news, annotations).await;
         tokio::time::sleep(BATCH).await;
         tokio::select! {
             changed = map.changed() => changed?,
@@ -98,9 +98,11 @@ async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
     let dependencies = view.services().flat_map(|listed| &listed.spec.options().depends_on);
     let awaited: BTreeSet<_> = dependencies.map(|dependency| &dependency.service).collect();
     let (mut news, mut unhealthy) = (HashMap::new(), HashMap::new());
+    let mut annotations = Vec::new();
     for instance in instances {
         let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
         let Some(spec) = view.service(&id).map(|listed| &listed.spec) else { continue };
+        annotations.extend(tasks::marks_of_server(&view, spec));
         let is_related = !spec.options().depends_on.is_empty() || awaited.contains(unit(spec));
         let is_unknown =
             lifecycle::listens(&view, spec) != Some(true) && lifecycle::may_be_worker(spec);
@@ -137,7 +139,8 @@ async fn look(cx: &Context) -> (Vec<ServiceProgress>, Vec<Annotation>) {
             unhealthy.insert(id, UNHEALTHY.set(&id, &revision.to_le_bytes()));
         }
     }
-    (news.into_values().collect(), unhealthy.into_values().collect())
+    annotations.extend(unhealthy.into_values());
+    (news.into_values().collect(), annotations)
 }
 
 impl Reporter {

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use flocker_base::{ServiceId, StoreId};
 use flocker_engine::{Instance, Launch};
+use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::{Availability, ServiceProgress, ServiceSpec};
 use flocker_records::annotations::TASK_RUN;
-use flocker_records::lifecycle::revision;
 use flocker_records::lifecycle::tasks::{INTERRUPTED, is_task, may_be_starting_server, started_on};
+use flocker_records::lifecycle::{effective, revision};
 
 use super::{progress, stateless};
 use crate::context::error::StepError;
@@ -21,6 +22,8 @@ use crate::state::events::About;
 
 /// The pause before a start that cannot be decided yet is tried again.
 const RETRY: Duration = Duration::from_secs(1);
+/// Time for another node to record an exit. It first waits for the task's writes to reach a replica.
+const RECORD_WAIT: Duration = Duration::from_secs(35);
 
 /// Whether the service may start here now. The reachable nodes then know of a task's run.
 pub(crate) async fn begin(cx: &Context, service: &ServiceSpec) -> Result<bool, StepError> {
@@ -32,7 +35,11 @@ pub(crate) async fn begin(cx: &Context, service: &ServiceSpec) -> Result<bool, S
         Box::pin(barrier::catch_up(cx)).await;
     }
     if let Some(node) = earlier_run(cx, service).await {
-        let is_interrupted = cx.is_active(service) && !may_run_elsewhere(cx, service);
+        let may_record = node != cx.me && service.volume.is_none() && cx.is_live(node);
+        if may_record && !may_run_elsewhere(cx, service) {
+            cx.map_changes().until(RECORD_WAIT, || (!is_due(cx, service)).then_some(())).await;
+        }
+        let is_interrupted = is_due(cx, service) && !may_run_elsewhere(cx, service);
         if is_interrupted && record_interruption(cx, service, node).await {
             return Ok(false);
         }
@@ -41,6 +48,21 @@ pub(crate) async fn begin(cx: &Context, service: &ServiceSpec) -> Result<bool, S
     }
     tokio::time::sleep(RETRY).await;
     Ok(false)
+}
+
+/// Whether this definition is still to run, and has no recorded exit.
+fn is_due(cx: &Context, service: &ServiceSpec) -> bool {
+    let view = cx.map_view();
+    let listed = view.service(&service.id);
+    cx.is_active(service)
+        && listed.is_some_and(|it| revision(&effective(&view, &it.spec)) == revision(service))
+}
+
+/// The removals of the marks that a running service has from before it was known to be a server.
+pub(super) fn marks_of_server(view: &MapView, service: &ServiceSpec) -> Vec<Annotation> {
+    let nodes = started_on(view, service);
+    let obsolete = nodes.into_iter().filter(|_| !is_task(view, service));
+    obsolete.map(|node| TASK_RUN.remove(&(service.id, node))).collect()
 }
 
 /// The node of an earlier run, apart from one that is still here and is about to be replaced.

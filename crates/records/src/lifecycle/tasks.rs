@@ -11,6 +11,7 @@ use flocker_plan::model::Decode as _;
 
 use super::{Phase, phase, policy, revision_in, takes_requests};
 use crate::annotations::TASK_RUN;
+use crate::startup::Startup;
 
 /// The exit code of a run whose end nobody has seen. Docker gives it to the containers that a reboot has ended.
 pub const INTERRUPTED: i32 = 255;
@@ -20,7 +21,7 @@ pub fn is_task(view: &MapView, service: &ServiceSpec) -> bool {
     let has_policy = !matches!(policy(service), RestartPolicy::Never | RestartPolicy::Unset);
     !(has_policy
         || service.options().is_one_off_only()
-        || takes_requests(view, service)
+        || (!service.options().job && takes_requests(view, service))
         || (policy(service) == RestartPolicy::Unset && is_meant_to_stay_up(view, service)))
 }
 
@@ -41,12 +42,13 @@ pub fn may_be_starting_server(service: &ServiceSpec) -> bool {
         && service.engine.container().is_some_and(|container| container.entrypoint.is_none())
 }
 
-/// A server on a Unix socket or on UDP opens no port that can be seen. It may have a health check, or dependants.
+/// The signs of a server that has had no client yet, or whose Unix socket or UDP port cannot be seen.
 fn is_meant_to_stay_up(view: &MapView, service: &ServiceSpec) -> bool {
     let check = service.engine.container().and_then(|container| container.check.as_ref());
     let needs_it =
         |on: &Dependency| on.service == *unit(service) && on.condition != Condition::Completed;
     check.is_some_and(|check| check.test != ["NONE"])
+        || Startup::of(view, service.id).has_other_ports()
         || view.services().any(|other| other.options().depends_on.iter().any(needs_it))
 }
 

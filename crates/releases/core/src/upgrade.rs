@@ -56,7 +56,7 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
 fn loses_restarts(view: &MapView, service: &ServiceSpec) -> bool {
     tasks::is_task(view, service)
         || (lifecycle::policy(service) == RestartPolicy::Unset
-            && lifecycle::listens(view, service) != Some(true))
+            && !lifecycle::takes_requests(view, service))
 }
 
 fn is_from_file(route: &Route) -> bool {

@@ -1,13 +1,14 @@
 //! A task runs once for each time that somebody asks, and a server or a worker with a policy comes back by itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flocker_agent::volume::rewinds::note_replacement;
 use flocker_protocol::upgrade::Question;
-use flocker_records::annotations::REWIND;
+use flocker_records::annotations::{REWIND, STARTUP};
 use flocker_records::lifecycle::Phase;
-use flocker_records::lifecycle::tasks::INTERRUPTED;
+use flocker_records::lifecycle::tasks::{INTERRUPTED, is_task, started_on};
+use flocker_records::startup::Startup;
 use flocker_releases_core::upgrade::effects;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -220,6 +221,27 @@ async fn the_dry_run_of_an_upgrade_names_the_services_that_lose_their_restarts()
     let question = Question { files: Vec::new(), rules: BTreeMap::new() };
     let found = effects(&cluster.nodes[0].cx.map_view(), &question);
     assert_eq!(Vec::from_iter(found.tasks), ["never", "none", "unset"]);
+}
+
+#[tokio::test]
+async fn a_side_port_makes_a_server_of_a_declared_task_only_once_it_has_clients() {
+    let cluster = start(1, &file(&POLICIES[..2], "")).await;
+    let node = &cluster.nodes[0];
+    let services = [node.service("unset"), node.service("never")];
+    let open = BTreeSet::from([9000]);
+    for (used, expected) in [(BTreeSet::new(), [false, true]), (open.clone(), [false, false])] {
+        let mut startup = Startup::default();
+        startup.learn_ports(&open, &used, &BTreeSet::new(), true);
+        let changes = services.each_ref().map(|service| STARTUP.set(&service.id, &startup));
+        node.cx.map.edit_annotated(&[], &changes).unwrap();
+        sleep(Duration::from_secs(5)).await;
+        let view = node.cx.map_view();
+        assert_eq!(services.each_ref().map(|service| is_task(&view, service)), expected);
+        assert_eq!(services.each_ref().map(|it| !started_on(&view, it).is_empty()), expected);
+    }
+    let before = processes(&cluster, "unset").await;
+    node.engine.crash(cluster.running("unset").await.1.service);
+    until_replaced(&cluster, "unset", &before).await;
 }
 
 #[tokio::test]
