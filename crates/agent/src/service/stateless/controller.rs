@@ -328,6 +328,11 @@ impl Controller {
                     }
                     own.retain(|it| it.id != id);
                     self.stop(spec.id, id);
+                    // A singleton that is still being created stops later, and its successor waits for that.
+                    if locked(&cx.services.stateless.state).own.get(&id).is_some_and(|it| !it.ends)
+                    {
+                        return;
+                    }
                 }
                 Some(Act::Start) => {
                     let Some(id) = self.start(spec, *definition, counts) else { return };
