@@ -77,14 +77,18 @@ pub(crate) async fn judge(command: &Command) -> bool {
         within(LIMIT, async || is_at_rest(Duration::ZERO, REST / 2).await).await.is_ok();
     let first = locked(&CHANGES).len();
     let report = command.attempt().await;
+    let ended = now();
     if report.outcome != Outcome::Done || !has_dry_run(&command.line) {
+        if report.outcome != Outcome::Refused {
+            // A deployment returns before its first container has stopped.
+            within(LIMIT, async || is_at_rest(ended, REST).await).await.ok();
+        }
         return report.outcome == Outcome::Done;
     }
     if !is_healthy {
         history().excuse(Check::ContainersAsPlanned);
         return true;
     }
-    let ended = now();
     let planned: Vec<ContainerChange> =
         serde_json::from_value(report.plan["containers"].clone()).unwrap_or_default();
     let reported = ContainerChange::sum(report.stdout.lines().filter_map(parse));
