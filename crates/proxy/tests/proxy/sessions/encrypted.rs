@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_proxy::{Drained, Obstacle};
+use flocker_proxy::{Drained, Obstacle, SessionPolicy};
 use futures_util::future::join_all;
 
 use super::mariadb::{self, MARIADB};
 use super::postgres::{POSTGRES, psql};
-use super::{Cluster, PATIENCE, Recipe, Session, ThreadSpy, is_lost};
+use super::{Cluster, PATIENCE, Policy, Recipe, Session, ThreadSpy, is_lost};
 use crate::harness::SERVICE;
 
 /// A server with these options, and a certificate for this subject in its data directory.
@@ -21,8 +21,14 @@ fn with_tls(recipe: &Recipe, subject: &str, options: &str) -> &'static Recipe {
     Box::leak(Box::new(Recipe { initialize, serve, route: recipe.route }))
 }
 
-fn postgres() -> &'static Recipe {
-    with_tls(&POSTGRES, "db", "-l --ssl_cert_file=server-key.pem --ssl_key_file=server-key.pem")
+async fn start_postgres(policy: Arc<dyn SessionPolicy>) -> Cluster {
+    let options = "-l --ssl_cert_file=server-key.pem --ssl_key_file=server-key.pem";
+    let cluster = Cluster::with_policy(with_tls(&POSTGRES, "db", options), policy).await;
+    // A node cannot hold a client with TLS while the server starts. This asks the server itself.
+    let wait = r#"until PGSSLMODE=disable bin/pg_isready -h "$HOST" -p "$PORT" -U postgres; do sleep .02; done"#;
+    let ready = tokio::time::timeout(PATIENCE, cluster.script(wait).output()).await;
+    assert!(ready.expect("the server starts").expect("sh").status.success());
+    cluster
 }
 
 /// It claims a release that has TLS by default.
@@ -86,7 +92,7 @@ pub(super) async fn check_busy_pool(cluster: &Cluster, client: impl Fn(u16, &str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_is_asked_for_its_transactions() {
-    let cluster = Cluster::start(postgres()).await;
+    let cluster = start_postgres(Arc::new(Policy)).await;
     let mut admin = Session::open(&psql(cluster.port(0), "postgres"));
     let setup = "create table t (); grant all on t to public; begin; select 1;";
     assert_eq!(admin.ask(setup).await, "1");
@@ -97,7 +103,7 @@ async fn postgres_is_asked_for_its_transactions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_cannot_be_asked_needs_a_forced_move() {
-    let cluster = Cluster::start(postgres()).await;
+    let cluster = start_postgres(Arc::new(Policy)).await;
     let mut session = Session::open(&psql(cluster.port(1), "postgres"));
     assert_eq!(session.ask("alter role postgres password 'new'; select 1;").await, "1");
     cluster.refuse_move().await;
@@ -108,7 +114,7 @@ async fn a_server_that_cannot_be_asked_needs_a_forced_move() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_policy_without_users_ends_idle_sessions_in_an_unforced_move() {
-    let cluster = Cluster::with_policy(postgres(), Arc::new(ThreadSpy::default())).await;
+    let cluster = start_postgres(Arc::new(ThreadSpy::default())).await;
     let mut session = Session::open(&psql(cluster.port(1), "postgres"));
     assert_eq!(session.ask("select 1;").await, "1");
     assert_eq!(drain(&cluster).await.tunnels_ended, 1);
