@@ -58,6 +58,7 @@ impl Exchange<'_> {
                 let mut response = Response::new(ResponseBody::Full(None));
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
                 http_headers::plain(response.headers_mut());
+                let barrier = barrier.filter(|it| !it.opened.is_cancelled());
                 let mut kind = Kind::Plain;
                 if let Place::Local { address, epoch } = pass.route().place() {
                     if request.headers().contains_key(HISTORY) {
@@ -76,7 +77,10 @@ impl Exchange<'_> {
                 }
                 if round.is_some() && is_reachable && !self.service.is_shared() {
                     activity.coordinate();
-                    barrier.inspect(|barrier| _ = barrier.admit(&activity));
+                    // A barrier that has opened just now may have renewed the history that was read above.
+                    if barrier.is_some_and(|barrier| !barrier.admit(&activity)) {
+                        activity.cut.cancel();
+                    }
                     response.headers_mut().insert(ORDERS, activity.order().to_word().into());
                 }
                 Ok(Attempt::Done(response))
