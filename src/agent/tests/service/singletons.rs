@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use flocker_agent::service::stateless::{executor, singleton};
+use flocker_agent::state::stateless::LocalInstance;
 use flocker_base::ServiceId;
+use flocker_base::sync::locked;
 use flocker_records::singletons;
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually};
@@ -118,4 +120,19 @@ async fn a_running_instance_gets_a_lease_and_gives_it_back_without_a_restart() {
         .await;
         assert_eq!(processes(&cluster).await, before);
     }
+}
+
+#[tokio::test]
+async fn no_successor_starts_while_an_outdated_instance_is_being_created() {
+    let cluster = TestCluster::with_containers(1).await;
+    let (id, _) = deploy(&cluster).await;
+    let (node, instance) = cluster.running("beat").await;
+    let state = &node.cx.services.stateless.state;
+    let outdated = ServiceId::from_bytes([7; 16]);
+    locked(state).own.insert(outdated, LocalInstance::new(id, 0, node.cx.now()));
+    node.engine.crash(instance.service);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(processes(&cluster).await.is_empty());
+    locked(state).own.remove(&outdated);
+    cluster.running("beat").await;
 }
