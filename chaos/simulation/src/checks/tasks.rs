@@ -63,6 +63,8 @@ pub(crate) async fn probe() {
 }
 
 async fn strike() -> Result<(), String> {
+    // The node of the last fault gets time to catch up.
+    sleep(seconds(10.0..15.0)).await;
     let machines = settled::members(&within(SETTLE_LIMIT, settled::is_quiet).await?);
     let command = |line: &str| Command::new(pick(machines.iter().copied()), CHORES, line);
     write_file();
@@ -72,7 +74,7 @@ async fn strike() -> Result<(), String> {
         try_pick(running.map(|own| own.node)).ok_or("no task has started".to_owned())
     };
     let victim = within(SETTLE_LIMIT, host).await?;
-    sleep(seconds(0.0..2.0)).await;
+    sleep(seconds(0.05..2.0)).await;
     let fault = pick([POWER_LOSS, POWER_LOSS, AGENT_CRASH, ISOLATION]);
     fault.during(cluster::machines()[victim], sleep(seconds(2.0..25.0))).await;
     let ended = within(SETTLE_LIMIT, all_have_ended).await;
