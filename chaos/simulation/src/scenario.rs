@@ -88,7 +88,8 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
         verify_all(&status).await?;
     }
     end(plan, &status).await;
-    if matches!(plan.ending, Ending::PowerLoss) && chance(0.25) {
+    // Without the shop, the nodes of the last fault stay down.
+    if matches!(plan.ending, Ending::PowerLoss) && plan.projects.contains(&SHOP) && chance(0.25) {
         tasks::probe().await;
     }
     Ok(())
