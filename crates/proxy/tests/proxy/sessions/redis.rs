@@ -64,14 +64,14 @@ impl Client {
         drop(self.0.write_all(command.repeat(times).as_bytes()).await);
     }
 
-    /// The next line that is no length; empty if the connection is closed.
+    /// The next line that is neither a length nor an empty string; empty if the connection is closed.
     async fn reply(&mut self) -> String {
         loop {
             let mut line = String::new();
             drop(
                 tokio::time::timeout(PATIENCE, self.0.read_line(&mut line)).await.expect("a reply"),
             );
-            if !line.starts_with(['$', '*']) {
+            if !line.starts_with(['$', '*', '\r']) {
                 return line.trim_end().to_owned();
             }
         }
