@@ -107,6 +107,7 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
             event == Event::Ready && life.condition.is_healthy() && terms.monitor.is_some();
         let is_loading = is_on_trial && start.is_loading();
         if is_on_trial && std::mem::replace(&mut was_loading, is_loading) != is_loading {
+            cx.services.update_failures.set_loading(id, is_loading);
             trials::note(&cx, &service.spec, |trial| trial.was_ready = !is_loading);
         }
         let judged = if is_loading { Event::Suspended } else { event.clone() };
@@ -236,7 +237,9 @@ pub fn execute(cx: &Context, service: &ServiceSpec, instance: &Instance, command
             if condition.is_healthy() {
                 cx.events.resolve_failures(service.id);
                 // An open port is not enough: a server may listen while it converts its data.
-                trials::note(cx, service, |trial| trial.was_ready = true);
+                // Nor does a restart prove a version that has exited while it answered 503.
+                let has_loaded = !cx.services.update_failures.is_loading(service.id);
+                trials::note(cx, service, |trial| trial.was_ready |= has_loaded);
             }
             publish(cx, instance, condition);
         }

@@ -225,7 +225,6 @@ impl<'a> Start<'a> {
         let mut last: Option<(BTreeSet<u16>, BTreeSet<u16>, bool)> = None;
         // The instance's age at which each of its late ports has opened.
         let mut opened = BTreeMap::<u16, Duration>::new();
-        let mut was_loading = false;
         loop {
             let port_wait = Startup::of(&self.cx.map_view(), self.service).port_wait();
             let is_young = self.age() < YOUTH.max(port_wait);
@@ -252,10 +251,6 @@ impl<'a> Start<'a> {
                     }
                 })
                 .await;
-            }
-            let is_loading = self.is_loading();
-            if std::mem::replace(&mut was_loading, is_loading) && !is_loading {
-                self.learn(|known| known.learn_time(self.age())).await;
             }
             sleep(PORT_INTERVALS[0]).await;
             if !is_young || seen.is_none() {

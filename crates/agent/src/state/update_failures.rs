@@ -1,6 +1,6 @@
 //! Why the updates of services have failed on this node.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 
 use flocker_base::ServiceId;
@@ -15,6 +15,8 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub struct UpdateFailures {
     all: Mutex<HashMap<ServiceId, Failure>>,
+    /// The services whose new version has last answered 503, in this or an earlier instance.
+    loading: Mutex<HashSet<ServiceId>>,
     pub noted: Notify,
 }
 
@@ -55,7 +57,21 @@ impl UpdateFailures {
         all.remove(&service).map(|it| it.why)
     }
 
+    pub(crate) fn set_loading(&self, service: ServiceId, is_loading: bool) {
+        let mut all = locked(&self.loading);
+        if is_loading {
+            all.insert(service);
+        } else {
+            all.remove(&service);
+        }
+    }
+
+    pub(crate) fn is_loading(&self, service: ServiceId) -> bool {
+        locked(&self.loading).contains(&service)
+    }
+
     pub fn forget(&self, service: ServiceId) {
+        self.set_loading(service, false);
         locked(&self.all).remove(&service);
     }
 }
