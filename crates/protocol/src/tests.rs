@@ -88,6 +88,7 @@ fn requests_keep_their_json() {
         {"RestorePoint":{"Create":{"project":"shop","name":null}}}
         {"RestorePoint":{"Remove":{"project":"shop","name":"v1","dry_run":true}}}
         {"Lifecycle":{"project":"shop","verb":"Restart","services":["web"],"timeout_ms":null}}
+        {"Restart":{"change":{"project":"shop","verb":"Restart","services":[],"timeout_ms":null},"is_plan":true}}
         {"Copies":{"Service":"db"}}
         {"FromReplica":{"primary":"db","replica":null,"node":null,"dry_run":false}}
         {"PlanServiceRollback":{"service":"db","to":null,"data":true}}"#,

@@ -124,10 +124,10 @@ pub(crate) fn service_stats() -> String {
 }
 
 pub(crate) const SERVICE_RESTART: &str = "\
-Gracefully stops a service and starts it again on the same node. Running requests finish, and new \
-requests are held until the service is ready. Instances of a service without a volume are \
-replaced one at a time, so that some are always available. Returns when the service is ready, or \
-reports why it is not.";
+Gracefully stops a service and starts it again, on the same node if it has a volume. Running \
+requests finish, and new requests are held until the service is ready. Instances of a service \
+without a volume are replaced one at a time, so that some are always available. Returns when the \
+service is ready, or reports why it is not.";
 
 pub(crate) fn service_replace() -> String {
     page(

@@ -53,7 +53,7 @@ async fn only_a_container_that_sees_the_log_keeps_it_in_place() {
         let cluster = TestCluster::with_containers(1).await;
         let file = format!(
             "services:
-  db: {{image: db, volumes: ['a:/data', 'b:/b']}}
+  db: {{image: db, restart: always, volumes: ['a:/data', 'b:/b']}}
   tool: {{image: tool, volumes: ['{mount}']}}
 volumes: {{a: {{{KEY}}}, b: }}"
         );
