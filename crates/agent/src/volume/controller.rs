@@ -15,7 +15,6 @@ use flocker_gossip::model::{Placement, VolumeSpec};
 use flocker_placement::repair::Repair;
 use flocker_records::ensembles::votes_alone;
 use flocker_records::instance::Retry;
-use flocker_records::instance::limits::WITH_VOLUME;
 use flocker_records::singletons;
 use flocker_replicate::Duty;
 use flocker_tasks::SpawnBoxed as _;
@@ -24,6 +23,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod outcomes;
 mod selection;
 mod sync;
 
@@ -46,14 +46,6 @@ use crate::state::locks::StepGuard;
 const PASS_EVERY: Duration = Duration::from_millis(250);
 /// The longest that members wait for news of their replacement after the agent has started.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The wait after a copy that is not wanted here could not be discarded. It takes little but room, and
-/// what keeps it changes seldom.
-const KEPT_RETRY: Duration = Duration::from_secs(60);
-/// The same while the time is not confirmed, as just after a start.
-const UNPROVEN_RETRY: Duration = Duration::from_secs(2);
-/// The same while other replicas are copying its snapshots and branches.
-const UNCOPIED_RETRY: Duration = Duration::from_secs(10);
 
 /// What the outcome of a step counts for.
 #[derive(Clone, Copy, Debug)]
@@ -175,77 +167,6 @@ impl Controller {
         self.queue.concern(event.volume());
         election_events::lease_event(&self.cx, event);
         self.cx.elections().hear(event, |store| self.cx.name_of(store));
-    }
-
-    fn finished(&mut self, (step, purpose, result): (StepGuard, Purpose, Result<(), StepError>)) {
-        let volume = step.volume;
-        self.queue.concern(volume);
-        let leads = match purpose {
-            Purpose::Member(service, epoch) => {
-                let is_idle = self.cx.instances_of(volume).is_empty();
-                match &result {
-                    Err(StepError::Unfit(_)) => {}
-                    Err(error) if is_idle => self.count_failure(volume, epoch, error),
-                    _ => drop(self.unwritable.remove(&volume)),
-                }
-                return self.member_started(service, result);
-            }
-            Purpose::Leading(epoch) => Some(epoch),
-            Purpose::Other => None,
-        };
-        // What does not suit the service does so nowhere.
-        let is_unfit = matches!(result, Err(StepError::Unfit(_)));
-        if let (Some(epoch), Err(error), false) = (leads, &result, is_unfit) {
-            self.count_failure(volume, epoch, error);
-        }
-        match result {
-            Ok(()) => {
-                self.retries.remove(&volume);
-                if leads.is_some() {
-                    self.unwritable.remove(&volume);
-                }
-            }
-            Err(StepError::Kept(why)) => {
-                tracing::info!(
-                    %volume,
-                    why,
-                    again_in = ?KEPT_RETRY,
-                    "keeping a surplus replica for now"
-                );
-                self.kept.insert(volume, self.cx.now() + KEPT_RETRY);
-            }
-            Err(error @ StepError::TimeUnproven) => {
-                tracing::debug!(%volume, %error, "keeping a surplus replica for now");
-                self.kept.insert(volume, self.cx.now() + UNPROVEN_RETRY);
-            }
-            Err(error @ StepError::Uncopied(_)) => {
-                tracing::debug!(%volume, %error, "keeping a surplus replica for now");
-                self.kept.insert(volume, self.cx.now() + UNCOPIED_RETRY);
-            }
-            Err(error) => {
-                if matches!(error, StepError::NotGivenUp(_)) {
-                    // It is this node's again, and may do better now.
-                    self.cx.health.abstentions.end(volume);
-                    self.unwritable.remove(&volume);
-                }
-                let wait = self
-                    .retries
-                    .entry(volume)
-                    .or_default()
-                    .fail(self.cx.now(), WITH_VOLUME.backoff);
-                tracing::warn!(%volume, %error, again_in = ?wait, "a reconciliation step failed");
-                for service in self.cx.active_with(volume) {
-                    self.failed(service.id, &error.to_string());
-                }
-            }
-        }
-    }
-
-    fn count_failure(&mut self, volume: VolumeId, epoch: Epoch, error: &StepError) {
-        let weight = if matches!(error, StepError::Stalled(_)) { u32::MAX } else { 1 };
-        let (of, failures) = self.unwritable.entry(volume).or_insert((epoch, 0));
-        *failures = if *of == epoch { failures.saturating_add(weight) } else { weight };
-        *of = epoch;
     }
 
     /// Looks at the volumes that are due and starts what is to be done.
