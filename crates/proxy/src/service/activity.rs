@@ -78,7 +78,7 @@ pub(crate) struct Activity {
     pub(crate) is_mid_work: AtomicBool,
     pub(crate) encrypted: Encrypted,
     /// Ends the connection now.
-    pub(crate) cut: CancellationToken,
+    pub(super) cut: CancellationToken,
     /// The filter or the order has changed.
     pub(crate) changed: Notify,
 }

@@ -63,18 +63,18 @@ impl Barrier {
         Order { round: self.round(), action }
     }
 
-    /// Lets a returning session through. False if it is too late.
-    pub(crate) fn admit(self: &Arc<Self>, activity: &Arc<Activity>) -> bool {
+    /// Lets a returning session through. If the barrier has opened meanwhile, it cuts the session, which may have been
+    /// told a history that the loss of data has ended.
+    pub(crate) fn admit(self: &Arc<Self>, activity: &Arc<Activity>) {
         let mut state = locked(&self.state);
         if self.opened.is_cancelled() {
-            return false;
+            return activity.cut.cancel();
         }
         state.members.retain(|member| member.strong_count() > 0);
         state.members.push(Arc::downgrade(activity));
         activity.join(self);
         activity.set_order(self.order(Action::Gather));
         self.progress.notify_one();
-        true
     }
 
     /// Notes a member's new answer.
@@ -147,13 +147,12 @@ mod tests {
         let members = stages.map(|stage| {
             let member = all.connection(None, CancellationToken::new());
             member.coordinate();
-            assert!(barrier.admit(&member));
+            barrier.admit(&member);
             member.set_answer(member.order().answer(stage));
             member
         });
         let mut is_data_lost = false;
         barrier.watch(|| is_data_lost = true).await;
-        assert!(!barrier.admit(&all.connection(None, CancellationToken::new())), "it is late");
         (barrier.created.elapsed(), is_data_lost, members.map(|member| member.cut.is_cancelled()))
     }
 
@@ -163,5 +162,22 @@ mod tests {
         assert_eq!(outcome([Restored, Restored]).await, (Duration::ZERO, false, [false, false]));
         assert_eq!(outcome([Restored, Running]).await, (RESTORING, false, [false, true]));
         assert_eq!(outcome([Restored, DataLost]).await, (Duration::ZERO, true, [true, true]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_session_that_joins_while_lost_data_is_noticed_is_cut() {
+        let barrier = Barrier::new(Returning { round: 3, count: 3 });
+        let all = Activities::default();
+        let [keeper, before_opening, after_opening] = [(); 3].map(|()| {
+            let session = all.connection(None, CancellationToken::new());
+            session.coordinate();
+            session
+        });
+        barrier.admit(&keeper);
+        keeper.set_answer(keeper.order().answer(Stage::DataLost));
+        barrier.watch(|| barrier.admit(&before_opening)).await;
+        barrier.admit(&after_opening);
+        assert!(before_opening.cut.is_cancelled());
+        assert!(after_opening.cut.is_cancelled());
     }
 }

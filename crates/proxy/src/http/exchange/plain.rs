@@ -58,6 +58,7 @@ impl Exchange<'_> {
                 let mut response = Response::new(ResponseBody::Full(None));
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
                 http_headers::plain(response.headers_mut());
+                // Checked before the history is read: a barrier renews that before it opens.
                 let barrier = barrier.filter(|it| !it.opened.is_cancelled());
                 let mut kind = Kind::Plain;
                 if let Place::Local { address, epoch } = pass.route().place() {
@@ -77,9 +78,8 @@ impl Exchange<'_> {
                 }
                 if round.is_some() && is_reachable && !self.service.is_shared() {
                     activity.coordinate();
-                    // A barrier that has opened just now may have renewed the history that was read above.
-                    if barrier.is_some_and(|barrier| !barrier.admit(&activity)) {
-                        activity.cut.cancel();
+                    if let Some(barrier) = barrier {
+                        barrier.admit(&activity);
                     }
                     response.headers_mut().insert(ORDERS, activity.order().to_word().into());
                 }
