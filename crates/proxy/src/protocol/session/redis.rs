@@ -40,7 +40,8 @@ pub(super) struct Redis {
     /// What a keeper has seen on the old server.
     keyspace: Option<Keyspace>,
     has_lost_data: bool,
-    has_moved: bool,
+    /// It has made sure that its node knows the blocking commands.
+    has_checked_commands: bool,
     /// It is on a new server, which may lack its scripts.
     needs_scripts: bool,
 }
@@ -53,7 +54,7 @@ impl Redis {
             is_keeper: false,
             keyspace: None,
             has_lost_data: false,
-            has_moved: false,
+            has_checked_commands: false,
             needs_scripts: false,
         }
     }
@@ -79,7 +80,9 @@ impl Redis {
     async fn learn_commands(&mut self, server: &mut Backend) -> io::Result<()> {
         let known = &self.follower.sessions.blocking_commands;
         let may_ask = self.follower.is_authenticated && history_of(server).is_some();
-        if !may_ask || !known.is_outdated(Instant::now()) {
+        // Only before its first command: if all sessions asked again after a move, they would lengthen its pause.
+        let is_first = may_ask && !std::mem::replace(&mut self.has_checked_commands, true);
+        if !is_first || !known.is_outdated(Instant::now()) {
             return Ok(());
         }
         let answer = async {
@@ -196,7 +199,6 @@ impl Resume for Redis {
             }
         }
         self.follower.resumed();
-        self.has_moved = true;
         self.needs_scripts = true;
         if self.is_keeper || self.listens() {
             if !self.check_server(&mut server).await? {
@@ -228,10 +230,7 @@ impl Resume for Redis {
         self.follower.is_server_checked = true;
         let is_ready = self.check_server(server).await?;
         if is_ready && server.side.read.is_empty() {
-            // A session that comes from another server has waited long enough.
-            if !self.has_moved {
-                self.learn_commands(server).await?;
-            }
+            self.learn_commands(server).await?;
             self.restore_scripts(server).await?;
         }
         Ok(is_ready)

@@ -1,14 +1,15 @@
 //! What only current servers have. Debian's Redis lacks it: `scripts/test sessions` puts newer ones on the `PATH`.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use flocker_proxy::{Place, ProxyConfig};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use super::{Client, REDIS};
-use crate::harness::{Mesh, SERVICE, epoch, raw_backend, routes};
+use crate::harness::{Mesh, Node, SERVICE, epoch, raw_backend, routes};
 use crate::sessions::{Cluster, PATIENCE, Policy, Recipe, VOLUME};
 
 const PLAIN: Recipe = Recipe {
@@ -61,21 +62,22 @@ async fn sessions_end_if_hashes_are_lost_before_their_fields_expire() {
     }
 }
 
-/// Plays a server whose only blocking command is `BNEW key timeout`. Only its first connection has to wait for a job.
-async fn serve_new_command(number: usize, stream: TcpStream, blocked: Arc<Notify>) {
+/// Plays a server whose only blocking command is `BNEW key timeout`. Only its first call has to wait for a job.
+async fn serve_new_command(stream: TcpStream, blocked: CancellationToken) {
     let (read, mut write) = stream.into_split();
     let mut lines = BufReader::new(read).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let reply = match line.as_str() {
             "AUTH" => "+OK",
             "PING" => "+PONG",
+            "INFO" => "-ERR",
             "LIST" => "*1 $4 bnew",
             "DOCS" => {
                 "*2 $4 bnew *2 $9 arguments *2 *2 $4 type $3 key *4 $4 name $7 timeout $4 type $6 double"
             }
-            "BNEW" if number > 0 => "+job",
+            "BNEW" if blocked.is_cancelled() => "+job",
             "BNEW" => {
-                blocked.notify_one();
+                blocked.cancel();
                 continue;
             }
             _ => continue,
@@ -84,32 +86,42 @@ async fn serve_new_command(number: usize, stream: TcpStream, blocked: Arc<Notify
     }
 }
 
-#[tokio::test]
-async fn a_command_that_only_the_server_knows_to_block_is_carried() {
-    let mesh = Mesh::new();
-    let blocked = Arc::new(Notify::new());
-    let notify = Arc::clone(&blocked);
-    let serve = move |number, stream| serve_new_command(number, stream, Arc::clone(&notify));
-    let address = raw_backend(&mesh, serve).await;
-    let old = mesh.node(1, ProxyConfig::default()).await;
-    let new = mesh.node(2, ProxyConfig::default()).await;
-    for node in [&old, &new] {
-        node.proxy.set_session_policy(Arc::new(Policy));
-    }
-    old.proxy.set_routes(&routes(Place::Local { address, epoch: epoch(1) }));
-    new.remote(old.id);
-    let mut worker = Client::connect(new.open_link(&mesh, SERVICE).await.port(), &[]).await;
-    worker.send("BNEW jobs 0", 1).await;
-    blocked.notified().await;
-
+/// Moves the service without stopping its server.
+async fn hand_over(old: &Node, new: &Node, address: SocketAddr, next_epoch: u64) {
     old.proxy.hold(SERVICE);
     let drained = old.proxy.try_drain(SERVICE, PATIENCE).await.expect("nothing is running");
     assert_eq!(drained.tunnels_ended, 0);
     new.proxy.inherit_history(VOLUME, old.proxy.hand_over_history(VOLUME).expect("a history"));
     new.proxy.expect_sessions(SERVICE, old.proxy.returning_sessions(SERVICE));
-    new.proxy.set_routes(&routes(Place::Local { address, epoch: epoch(2) }));
+    new.proxy.set_routes(&routes(Place::Local { address, epoch: epoch(next_epoch) }));
     old.remote(new.id);
     old.proxy.expect_sessions(SERVICE, None);
     old.proxy.release(SERVICE);
-    assert_eq!(worker.reply().await, "+job");
+}
+
+#[tokio::test]
+async fn a_command_that_only_the_server_knows_to_block_is_carried() {
+    for moves_before_command in [0, 1] {
+        let mesh = Mesh::new();
+        let blocked = CancellationToken::new();
+        let token = blocked.clone();
+        let serve = move |_, stream| serve_new_command(stream, token.clone());
+        let address = raw_backend(&mesh, serve).await;
+        let mut master = mesh.node(1, ProxyConfig::default()).await;
+        let mut other = mesh.node(2, ProxyConfig::default()).await;
+        for node in [&master, &other] {
+            node.proxy.set_session_policy(Arc::new(Policy));
+        }
+        master.proxy.set_routes(&routes(Place::Local { address, epoch: epoch(1) }));
+        other.remote(master.id);
+        let mut worker = Client::connect(other.open_link(&mesh, SERVICE).await.port(), &[]).await;
+        if moves_before_command == 1 {
+            hand_over(&master, &other, address, 2).await;
+            std::mem::swap(&mut master, &mut other);
+        }
+        worker.send("BNEW jobs 0", 1).await;
+        blocked.cancelled().await;
+        hand_over(&master, &other, address, 2 + moves_before_command).await;
+        assert_eq!(worker.reply().await, "+job");
+    }
 }
