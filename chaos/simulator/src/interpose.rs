@@ -11,8 +11,9 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, RawFd};
 use rustix::fs::{Mode, OFlags};
 
 /// Defines functions whose bodies run in a simulation only, with the calling thread and the original function.
+/// An `else` block runs outside one, before the original.
 macro_rules! replace {
-    ($(fn $name:ident($($argument:ident: $type:ty),* $(,)?) -> $result:ty = |$me:pat_param, $real:ident| $body:block)*) => {$(
+    ($(fn $name:ident($($argument:ident: $type:ty),* $(,)?) -> $result:ty = |$me:pat_param, $real:ident| $body:block $(else $outside:block)?)*) => {$(
         #[unsafe(no_mangle)]
         unsafe extern "C" fn $name($($argument: $type),*) -> $result {
             use std::sync::atomic::{AtomicPtr, Ordering::Relaxed as RELAXED};
@@ -25,7 +26,10 @@ macro_rules! replace {
             let $real = std::mem::transmute::<*mut libc::c_void, Original>(ORIGINAL.load(RELAXED));
             match crate::scheduler::current() {
                 Some($me) => $body,
-                None => $real($($argument),*),
+                None => {
+                    $($outside)?
+                    $real($($argument),*)
+                }
             }
         }
     )*};

@@ -7,14 +7,16 @@
 //! - random bytes come from the seed, and with them the order of hash maps and of `select!`;
 //! - UDP is simulated, and TCP is refused. Files and Unix sockets are real.
 //!
-//! All other threads get the C library's functions.
+//! All other threads get the C library's functions, but the keys of their hash maps are fixed.
 //!
 //! A thread must not wait for another in a call that is not simulated: a blocking `read`, or any call of `rustix`,
 //! which bypasses the C library. [`flocker_base::SystemClock`] is such a caller; use [`NodeClock`].
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Waker};
 use std::time::{Duration, SystemTime};
 
 use flocker_base::{BootTime, Clock, WallTime};
@@ -39,6 +41,34 @@ pub fn enter(seed: u64) {
     if scheduler::current().is_none() {
         scheduler::create_world(seed, false);
     }
+}
+
+/// Like [`enter`], for a repeatable run in a runtime that exists but has not waited yet, as that of a new test.
+///
+/// Its timers count whole milliseconds from its creation, so the monotonic clock goes back to that moment.
+pub fn enter_in_runtime(seed: u64) {
+    if scheduler::current().is_none() {
+        scheduler::create_world(seed, false);
+        let age = runtime_age();
+        world(|world| world.origin -= age);
+    }
+}
+
+/// Until a runtime first waits, a new timer is due exactly if its deadline is not after the runtime's creation.
+fn runtime_age() -> Duration {
+    const MAX_NANOS: u64 = 1 << 40;
+    let now = tokio::time::Instant::now();
+    let is_due = |nanos: u64| {
+        let timer = tokio::time::sleep_until(now - Duration::from_nanos(nanos));
+        let timer = pin!(tokio::task::unconstrained(timer));
+        timer.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    };
+    let mut ages = 0..MAX_NANOS;
+    while !ages.is_empty() {
+        let middle = ages.start.midpoint(ages.end);
+        ages = if is_due(middle) { ages.start..middle } else { middle + 1..ages.end };
+    }
+    Duration::from_nanos(ages.start)
 }
 
 /// Like [`enter`], with a monotonic clock that does not depend on the real one.

@@ -57,6 +57,25 @@ fn threads_take_the_same_turns_on_one_kernel_thread_as_on_their_own() {
 }
 
 #[test]
+fn a_runtime_runs_the_same_way_however_long_it_has_existed() {
+    let run = |delay: Duration| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let order = Vec::from_iter((0..16).collect::<HashSet<_>>());
+        park_timeout(delay);
+        runtime.block_on(async {
+            enter_in_runtime(1);
+            for millis in [1, 70, 5000] {
+                tokio::time::sleep(Duration::from_millis(millis)).await;
+            }
+        });
+        (order, now(), trace())
+    };
+    let delays = [Duration::ZERO, Duration::from_micros(70_300)];
+    let [new, old] = delays.map(|delay| spawn(move || run(delay)).join().unwrap());
+    assert_eq!(new, old);
+}
+
+#[test]
 fn a_process_runs_neither_while_paused_nor_after_a_kill() {
     simulate(1, || {
         let hours = Arc::new(AtomicU32::new(0));

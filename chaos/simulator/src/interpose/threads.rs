@@ -152,5 +152,11 @@ replace! {
     fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) -> isize = |me, real| {
         fill_randomly(me, buffer, length);
         length.cast_signed()
+    } else {
+        // The keys of hash maps, which also seed `select!`. A test's thread draws them before it enters a simulation.
+        if flags == libc::GRND_INSECURE && length > 0 {
+            buffer.write_bytes(1, length);
+            return length.cast_signed();
+        }
     }
 }
