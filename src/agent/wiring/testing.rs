@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{Name, StoreId, VolumeId, durable};
+use flocker_base::{Name, StoreId, VolumeId};
 use flocker_engine::guard::wire::{Reply, Request};
 use flocker_gossip::addresses::AddressBookStore;
 use flocker_gossip::map::free_space;
@@ -20,9 +20,9 @@ use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_protocol::config::UpOptions;
 use flocker_protocol::config::storage::StorageChoice;
 use flocker_protocol::style::Style;
-use flocker_replicate::backend::memory::MemoryBackend;
+use flocker_replicate::backend::memory::{Held, MemoryBackend, Operation};
 use flocker_restic::BackupStore;
-use flocker_simulator::{Host, NodeClock, guard};
+use flocker_simulator::{NodeClock, guard};
 use futures_util::FutureExt as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -32,6 +32,7 @@ use tokio::task::JoinSet;
 mod backup_store;
 mod containers;
 mod members;
+mod run;
 mod tests;
 
 use super::tasks::Resources;
@@ -43,6 +44,7 @@ use crate::api::{TokenCreate, TokenOperations as _};
 use crate::engine::fake::FakeEngine;
 use crate::engine::{Engine, Instance};
 use members::MemberView;
+use run::Run;
 
 /// One service `db` with the volume `data`, which has one replica if there is a node for it.
 pub(crate) const DATABASE: &str = "\
@@ -63,7 +65,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_POLL_PAUSE: Duration = Duration::from_millis(200);
 /// The directory of a node that has its host paths.
 const HOST_ROOT: &str = "host";
-const BOOT_ID: &[u8] = b"00000001-0000-4000-8000-000000000000\n";
 const UPTIME: Duration = Duration::from_secs(3600);
 
 /// Numbers the nodes' addresses. A process can have several clusters.
@@ -109,7 +110,7 @@ pub(crate) struct TestCluster {
     isolated: Mutex<BTreeSet<StoreId>>,
     tasks: JoinSet<()>,
     backups: Arc<backup_store::MemoryStore>,
-    _host_root: Option<TempDir>,
+    _run: Option<Run>,
 }
 
 /// One agent.
@@ -124,6 +125,7 @@ pub(crate) struct TestNode {
     agent: Agent,
     ip: Ipv4Addr,
     members: MemberView,
+    pool: Arc<MemoryBackend>,
     space: Arc<Space>,
     /// A passive node keeps open what its controllers would have taken.
     _resources: Option<Resources>,
@@ -133,14 +135,12 @@ pub(crate) struct TestNode {
 /// The nodes of this region have plain directories beside their pool.
 pub(crate) const DUAL_STORAGE: &str = "dual";
 
-fn backend(region: &str) -> Arc<dyn flocker_replicate::Backend> {
-    let memory = || Arc::new(MemoryBackend::new().expect("a backend"));
+fn backend(region: &str, pool: Arc<MemoryBackend>) -> Arc<dyn flocker_replicate::Backend> {
     if region == DUAL_STORAGE {
-        return Arc::new(
-            flocker_replicate::DualBackend::new(memory(), memory()).expect("a backend"),
-        );
+        let plain = Arc::new(MemoryBackend::new().expect("a backend"));
+        return Arc::new(flocker_replicate::DualBackend::new(pool, plain).expect("a backend"));
     }
-    memory()
+    pool
 }
 
 impl TestCluster {
@@ -153,15 +153,9 @@ impl TestCluster {
     }
 
     async fn simulate(regions: &[&str], profile: Profile) -> Self {
-        flocker_simulator::enter(1);
-        // This `/proc` has only a boot id, so the agents know nothing of the real machine's load.
-        let root = tempfile::tempdir().expect("a directory");
-        let random = root.path().join("proc/sys/kernel/random");
-        std::fs::create_dir_all(&random).expect("creates");
-        durable::write_plain(&random.join("boot_id"), BOOT_ID, 0o600).expect("writes");
-        Host::new(Ipv4Addr::LOCALHOST, root.path().to_owned()).enter();
+        let run = Run::enter();
         let cluster = Self::create(regions, profile, simulated_address).boxed_local().await;
-        Self { _host_root: Some(root), ..cluster }
+        Self { _run: Some(run), ..cluster }
     }
 
     /// One node for each region, outside the simulator: for tests that need TCP, child processes or FUSE.
@@ -238,6 +232,7 @@ impl TestCluster {
 
         let engine = Arc::new(FakeEngine::new(Arc::new(clock)));
         let opened: Arc<dyn Engine> = engine.clone();
+        let pool = Arc::new(MemoryBackend::new().expect("a backend"));
         let space = Arc::<Space>::default();
         let members = MemberView::default();
         let backups: Arc<dyn BackupStore> = self.backups.clone();
@@ -245,7 +240,7 @@ impl TestCluster {
         let platform = Platform {
             backup_store: is_simulated.then_some(backups),
             clock: Arc::new(clock),
-            backend: Some(backend(region)),
+            backend: Some(backend(region, Arc::clone(&pool))),
             engine: Some(Box::new(move |_| Arc::clone(&opened))),
             state_disk: Some(space.clone()),
             members: Some(members.shown.subscribe()),
@@ -273,6 +268,7 @@ impl TestCluster {
             agent,
             ip: *address.ip(),
             members,
+            pool,
             space,
             _resources: unused,
             directory,
@@ -361,6 +357,18 @@ impl TestNode {
     /// From now on the node finds its disk full.
     pub(crate) fn fill_disk(&self) {
         self.space.is_full.store(true, Ordering::SeqCst);
+    }
+
+    /// Holds its storage at the first attempt at the operation for which `is_due` is true.
+    pub(crate) async fn hold_at(&self, operation: Operation, is_due: impl Fn() -> bool) -> Held {
+        let mut attempts = self.pool.hold(operation);
+        loop {
+            let attempt = tokio::time::timeout(WAIT_TIMEOUT, attempts.recv()).await.ok().flatten();
+            let held = attempt.unwrap_or_else(|| panic!("timed out waiting for {operation:?}"));
+            if is_due() {
+                return held;
+            }
+        }
     }
 
     /// The service's instance on this node, if it runs here.

@@ -21,6 +21,7 @@ use crate::model::{
 use crate::retention::Retention;
 use crate::space::PoolSpace;
 
+mod gate;
 mod history;
 mod line;
 mod live;
@@ -28,12 +29,13 @@ mod losses;
 mod tree;
 
 use flocker_base::sync::locked;
+pub use gate::Held;
 use line::{Kept, Memory, acceptable, info};
 #[doc(hidden)]
 pub use losses::DiskImage;
 use tree::{Tree, encoded, write_tree};
 
-/// The operations that a test can let fail.
+/// The operations that a test can hold, or let fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Taking a snapshot.
@@ -44,6 +46,8 @@ pub enum Operation {
     Receive,
     /// Bringing a live folder up to date.
     Settle,
+    /// Rolling back, which also makes a branch.
+    Rollback,
     /// Pruning.
     Prune,
     /// Writing to see whether the disk still takes anything.
@@ -56,6 +60,7 @@ pub struct MemoryBackend {
     live: tempfile::TempDir,
     volumes: Mutex<BTreeMap<VolumeId, Memory>>,
     failures: Mutex<BTreeMap<Operation, u32>>,
+    gates: Mutex<BTreeMap<Operation, tokio::sync::mpsc::Sender<Held>>>,
     space: Mutex<Option<PoolSpace>>,
     stamp: Mutex<String>,
 }
@@ -71,6 +76,7 @@ impl MemoryBackend {
             live,
             volumes: Mutex::default(),
             failures: Mutex::default(),
+            gates: Mutex::default(),
             space: Mutex::default(),
             stamp: Mutex::default(),
         })
@@ -93,6 +99,7 @@ impl MemoryBackend {
     }
 
     fn may(&self, operation: Operation) -> Result<()> {
+        self.pass_gate(operation);
         match locked(&self.failures).get_mut(&operation) {
             Some(left) if *left > 0 => {
                 *left -= 1;
@@ -428,6 +435,7 @@ impl Backend for MemoryBackend {
         guid: Guid,
         keep: &Keep,
     ) -> Result<SnapshotInfo> {
+        self.may(Operation::Rollback)?;
         self.with(volume, |memory| {
             if !memory.writable {
                 return Err(BackendError::NotWritable(volume));

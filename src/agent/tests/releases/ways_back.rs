@@ -13,6 +13,7 @@ use flocker_releases::deployment::{project_rollback, replacement};
 use flocker_releases::restore_point::requests;
 use flocker_releases_core::annotations::RESTORE_POINT;
 use flocker_replicate::Retention;
+use flocker_replicate::backend::memory::Operation;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -287,11 +288,10 @@ async fn a_repeated_rollback_keeps_the_undo_point_of_its_first_attempt() {
     cluster.settle().await;
     let mounts = [("db", "/rows"), ("web", "/uploads")];
     mounts.iter().for_each(|(service, target)| cluster.touch(service, target, "new"));
-    let rows = node.volume("rows").id;
     let cut = async {
-        while cluster.nodes[1].cx.backend.branches(rows).unwrap().is_empty() {
-            sleep(Duration::from_millis(1)).await;
-        }
+        let held = cluster.nodes[1].hold_at(Operation::Rollback, || true).await;
+        cluster.cut_off(2);
+        drop(held);
         cluster.isolate(2).await;
     };
     let began = tokio::time::Instant::now();

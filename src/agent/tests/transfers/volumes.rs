@@ -4,6 +4,7 @@ use std::io::{Read as _, Seek as _, Write as _};
 
 use flocker_protocol::messages::{Location, Transferred};
 use flocker_releases::rollout;
+use flocker_replicate::backend::memory::Operation;
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -110,14 +111,13 @@ async fn an_import_whose_master_is_lost_can_be_repeated_when_it_ends() {
         let request = MoveRequest { service: name("db"), to };
         master.api.move_service(request, mpsc::channel(64).0).await.unwrap();
     }
+    cluster.settle().await;
+    cluster.touch("db", "/data", "old");
     sleep(Duration::from_secs(10)).await;
-    let id = master.volume("data").id;
     let source = tempfile::tempdir().unwrap();
     write(&source.path().join("new"), "imported");
     let cut = async {
-        while master.cx.volumes.locks.holder(id).is_none() {
-            sleep(Duration::from_millis(1)).await;
-        }
+        let _held = master.hold_at(Operation::Rollback, || true).await;
         cluster.cut_off(2);
         Instant::now()
     };

@@ -21,13 +21,20 @@ async fn start_on_last_node() -> (TestCluster, VolumeId) {
     (cluster, data)
 }
 
-/// Cuts the last node off once it has begun to replace the files.
-async fn lose_master(cluster: &TestCluster, volume: VolumeId) -> Instant {
-    while cluster.nodes[2].cx.backend.branches(volume).unwrap().is_empty() {
-        sleep(Duration::from_millis(1)).await;
-    }
+/// Cuts the last node off while its storage is held at this step.
+async fn lose_master_at(
+    cluster: &TestCluster,
+    step: Operation,
+    is_due: impl Fn() -> bool,
+) -> Instant {
+    let _held = cluster.nodes[2].hold_at(step, is_due).await;
     cluster.cut_off(2);
     Instant::now()
+}
+
+/// Cuts the last node off as it begins to replace the files.
+async fn lose_master(cluster: &TestCluster) -> Instant {
+    lose_master_at(cluster, Operation::Rollback, || true).await
 }
 
 async fn interruption_advice(node: &TestNode) -> Vec<String> {
@@ -38,9 +45,9 @@ async fn interruption_advice(node: &TestNode) -> Vec<String> {
 
 #[tokio::test]
 async fn the_rollback_of_a_project_goes_on_at_the_new_master() {
-    let (cluster, data) = start_on_last_node().await;
+    let (cluster, _) = start_on_last_node().await;
     let node = &cluster.nodes[0];
-    let (done, lost) = tokio::join!(roll_back(node, to(None)), lose_master(&cluster, data));
+    let (done, lost) = tokio::join!(roll_back(node, to(None)), lose_master(&cluster));
     let undo = done.unwrap().kept;
     assert!(lost.elapsed() < FAILOVER_LIMIT, "{:?}", lost.elapsed());
     assert_eq!((version(&cluster, "db"), cluster.files("db", "/data")), ("1".into(), vec![]));
@@ -50,10 +57,10 @@ async fn the_rollback_of_a_project_goes_on_at_the_new_master() {
 
 #[tokio::test]
 async fn the_rollback_of_a_service_goes_on_at_the_new_master() {
-    let (cluster, data) = start_on_last_node().await;
+    let (cluster, _) = start_on_last_node().await;
     let request = RollbackRequest { service: name("db"), to: None, data: true };
     let returning = cluster.nodes[0].api.rollback(request, mpsc::channel(1).0);
-    let (done, lost) = tokio::join!(returning, lose_master(&cluster, data));
+    let (done, lost) = tokio::join!(returning, lose_master(&cluster));
     done.unwrap();
     assert!(lost.elapsed() < FAILOVER_LIMIT, "{:?}", lost.elapsed());
     assert_eq!((version(&cluster, "db"), cluster.files("db", "/data")), ("1".into(), vec![]));
@@ -63,7 +70,7 @@ async fn the_rollback_of_a_service_goes_on_at_the_new_master() {
 async fn a_master_that_was_cut_off_does_not_repeat_the_rollback_that_others_have_finished() {
     let (cluster, data) = start_on_last_node().await;
     let others = async {
-        lose_master(&cluster, data).await;
+        lose_master(&cluster).await;
         let node = &cluster.nodes[0];
         while version(&cluster, "db") != "1" || node.service("db").stopped {
             sleep(Duration::from_millis(100)).await;
@@ -79,14 +86,14 @@ async fn a_master_that_was_cut_off_does_not_repeat_the_rollback_that_others_have
 
 #[tokio::test]
 async fn the_rollback_of_a_volume_ends_with_a_command_that_works_at_the_new_master() {
-    let (cluster, data) = start_on_last_node().await;
+    let (cluster, _) = start_on_last_node().await;
     let node = &cluster.nodes[0];
     let return_to = |snapshot: &str| {
         let snapshot = snapshot.to_owned();
         let request = VolumeRequest::Rollback { volume: name("data"), snapshot, dry_run: false };
         node.api.volume(request, mpsc::channel(1).0)
     };
-    let (done, lost) = tokio::join!(return_to("first"), lose_master(&cluster, data));
+    let (done, lost) = tokio::join!(return_to("first"), lose_master(&cluster));
     assert!(lost.elapsed() < FAILOVER_LIMIT, "{:?}", lost.elapsed());
     let hint = done.unwrap_err().hint;
     let id = hint.strip_prefix("to continue: flocker snapshot rollback /data ").expect(&hint);
@@ -115,15 +122,8 @@ async fn the_restore_of_a_file_ends_with_advice_that_works_at_the_new_master() {
         cluster.nodes[0].api.volume(request, mpsc::channel(1).0)
     };
     let file = master.live(data).unwrap().join("app.db");
-    let cut = async {
-        let began = Instant::now();
-        while !std::fs::read_to_string(&file).is_ok_and(|content| content == SAVED) {
-            assert!(began.elapsed() < Duration::from_secs(10), "the file is not restored");
-            sleep(Duration::from_millis(1)).await;
-        }
-        cluster.cut_off(2);
-        Instant::now()
-    };
+    let is_restored = || std::fs::read_to_string(&file).is_ok_and(|content| content == SAVED);
+    let cut = lose_master_at(&cluster, Operation::Snapshot, is_restored);
     let (done, lost) = tokio::join!(restore("good"), cut);
     assert!(lost.elapsed() < FAILOVER_LIMIT, "{:?}", lost.elapsed());
     let hint = done.unwrap_err().hint;
@@ -140,14 +140,8 @@ async fn a_move_whose_master_is_lost_ends_after_the_failover() {
         let request = MoveRequest { service: name("db"), to };
         cluster.nodes[0].api.move_service(request, mpsc::channel(64).0)
     };
-    let cut = async {
-        while cluster.nodes[2].cx.volumes.locks.holder(data).is_none() {
-            sleep(Duration::from_millis(1)).await;
-        }
-        sleep(Duration::from_millis(5)).await;
-        cluster.cut_off(2);
-        Instant::now()
-    };
+    let is_moving = || cluster.nodes[2].cx.volumes.locks.holder(data).is_some();
+    let cut = lose_master_at(&cluster, Operation::Snapshot, is_moving);
     let (done, lost) = tokio::join!(move_db(), cut);
     assert!(lost.elapsed() < FAILOVER_LIMIT, "{:?}", lost.elapsed());
     let hint = done.unwrap_err().hint;
