@@ -1,6 +1,6 @@
 //! The ports that a service's next instance is to open, and how long that takes, as learnt from its instances. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -33,6 +33,9 @@ pub struct Startup {
     /// Whether it opens any port beside its main one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     listens: bool,
+    /// Whether those ports and its main one opened shortly after each other in its last start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    together: bool,
     /// How long its last start took, until it served on all ports.
     ready_ms: Option<u64>,
 }
@@ -59,9 +62,21 @@ impl Startup {
     /// How long an open port of an instance of this age waits for the others. It does not wait for one that opens
     /// much later, or at all in a member, whose peers may have to connect first.
     pub fn wait_for_other_ports(&self, service: &ServiceSpec, age: Duration) -> Duration {
-        let is_near = self.time().unwrap_or_default() <= age + PORT_SPREAD;
-        let waits = is_near && !self.ports.is_empty() && service.options().ensemble().is_none();
+        let waits = self.are_ports_near(age) && service.options().ensemble().is_none();
         if waits { PORT_SPREAD } else { Duration::ZERO }
+    }
+
+    fn are_ports_near(&self, age: Duration) -> bool {
+        let is_due = self.time().unwrap_or_default() <= age + PORT_SPREAD;
+        !self.ports.is_empty() && (self.together || is_due)
+    }
+
+    /// Takes in the ages at which an instance has `opened` its ports. Unlike the duration of a start, their spread
+    /// does not depend on how long the container took to be created, or its first start to set things up.
+    pub fn learn_spread(&mut self, opened: &BTreeMap<u16, Duration>, main: u16) {
+        let ages = || self.ports.iter().chain([&main]).filter_map(|port| opened.get(port).copied());
+        let spread = ages().max().zip(ages().min()).map(|(last, first)| last.saturating_sub(first));
+        self.together = !self.ports.is_empty() && spread.is_some_and(|it| it <= PORT_SPREAD);
     }
 
     /// Ignores a change of less than a quarter.
@@ -131,6 +146,18 @@ mod tests {
         assert_eq!(known.ports, [22].into());
         known.learn_ports(&none, &none, &none, false);
         assert!(!known.has_other_ports());
+    }
+
+    #[test]
+    fn after_a_slow_start_a_port_waits_only_for_those_that_opened_soon_after_it() {
+        let mut known = Startup { ports: [3000].into(), ..Startup::default() };
+        for (second, expected) in [(22, true), (30, false)] {
+            let opened = [(22, 20), (3000, second), (9000, 60)];
+            known
+                .learn_spread(&opened.map(|(port, at)| (port, Duration::from_secs(at))).into(), 22);
+            known.learn_time(Duration::from_secs(second));
+            assert_eq!(known.are_ports_near(Duration::from_secs(1)), expected, "{second}");
+        }
     }
 
     #[test]

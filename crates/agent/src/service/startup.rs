@@ -73,6 +73,8 @@ pub(super) struct Start<'a> {
     is_new: bool,
     /// Cancelled once it gets connections.
     pub(super) routable: CancellationToken,
+    /// Its age at the opening of each port, as far as that was seen.
+    opened: Mutex<BTreeMap<u16, Duration>>,
     /// One for each port that it has opened.
     loading: Mutex<Vec<LoadingWatch>>,
 }
@@ -115,6 +117,7 @@ impl<'a> Start<'a> {
             service,
             is_new,
             routable: CancellationToken::new(),
+            opened: Mutex::default(),
             loading: Mutex::default(),
         }
     }
@@ -171,9 +174,14 @@ impl<'a> Start<'a> {
     /// Waits until a port that has just opened can be given connections.
     pub(super) async fn until_usable(&self, port: u16) {
         if self.is_new {
+            self.note_open(port);
             self.until_others_listen(port).await;
             self.watch_loading(port);
         }
+    }
+
+    fn note_open(&self, port: u16) {
+        locked(&self.opened).entry(port).or_insert_with(|| self.age());
     }
 
     /// The server on one port may need that on another, as Gitea's SSH server needs its web server.
@@ -223,14 +231,13 @@ impl<'a> Start<'a> {
         self.routable.cancelled().await;
         let mut clients = Changes::of(self.cx.network.used_ports.subscribe());
         let mut last: Option<(BTreeSet<u16>, BTreeSet<u16>, bool)> = None;
-        // The instance's age at which each of its late ports has opened.
-        let mut opened = BTreeMap::<u16, Duration>::new();
+        let main = self.instance.address.port();
         loop {
             let port_wait = Startup::of(&self.cx.map_view(), self.service).port_wait();
             let is_young = self.age() < YOUTH.max(port_wait);
             let used = self.used_ports();
             let seen = listening_ports(self.cx, self.instance.service).map(|mut open| {
-                open.remove(&self.instance.address.port());
+                open.remove(&main);
                 (open, used.clone(), is_young)
             });
             let seen = seen.filter(|_| !is_stopping(self.cx, self.instance.service));
@@ -239,8 +246,11 @@ impl<'a> Start<'a> {
                 && let Some((open, ..)) = &seen
             {
                 if let Some((before, ..)) = last.as_ref().filter(|_| self.is_new && is_young) {
-                    opened.extend(open.difference(before).map(|port| (*port, self.age())));
+                    for port in open.difference(before) {
+                        self.note_open(*port);
+                    }
                 }
+                let opened = locked(&self.opened).clone();
                 self.learn(|known| {
                     let before = known.ports.clone();
                     known.learn_ports(open, &used, &self.named_ports(), is_young);
@@ -248,6 +258,9 @@ impl<'a> Start<'a> {
                     let latest = added.filter_map(|port| opened.get(port).copied()).max();
                     if let Some(age) = latest.max(known.time()) {
                         known.learn_time(age);
+                    }
+                    if self.is_new && open.is_superset(&known.ports) {
+                        known.learn_spread(&opened, main);
                     }
                 })
                 .await;
