@@ -1,6 +1,6 @@
 //! Finds out from its clients' own requests whether a server that has just opened its port is still loading.
 //!
-//! One request goes first. If it gets 503 and may be [sent again](crate::codec::http_start), it is held, and the held
+//! One request goes first, if possible one that may be [sent again](crate::codec::http_start). If it gets 503, such
 //! requests take turns until one gets another answer. Then all go. Nothing here sends a request of its own.
 
 use std::collections::HashMap;
@@ -26,6 +26,8 @@ pub(crate) use stream::WatchedStream;
 
 /// A server that has answered 503 is waited for so many times longer, because loading keeps it busy.
 const BUSY_FACTOR: u32 = 4;
+/// A request that cannot be sent again waits for this fraction of the patience, in case one arrives that can.
+const HEAD_START_DIVISOR: u32 = 10;
 /// The shortest and the longest pause between two attempts.
 const PAUSES: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// A server has loaded after so many answers without a 503. One is too few: some paths may work from the start.
@@ -49,6 +51,8 @@ pub(super) struct Port {
     patience: Duration,
     state: Mutex<State>,
     turn: tokio::sync::Mutex<()>,
+    /// Of the requests that cannot be sent again, only the one with this lock competes for the turn.
+    queue: tokio::sync::Mutex<()>,
     /// The request whose turn it was has had another answer than 503.
     released: Notify,
     /// Each request that could be sent again has a clone.
@@ -63,6 +67,8 @@ struct State {
     answers: u8,
     has_answered: bool,
     has_refused: bool,
+    /// A 503 has reached a client. Until this time, no other request that cannot be sent again is tried.
+    spared_until: Option<Instant>,
     /// The instance is gone, and another may have its address.
     is_gone: bool,
 }
@@ -90,6 +96,7 @@ impl LoadingPorts {
             patience,
             state: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
+            queue: tokio::sync::Mutex::default(),
             released: Notify::new(),
             repeatable: Arc::default(),
         });
@@ -135,8 +142,12 @@ impl Port {
         state.has_refused && state.answers == 0 && self.has_time()
     }
 
-    fn note_refusal(&self) {
+    /// The pause after a lost request grows with the load time, so that few are lost however many wait.
+    fn note_refusal(&self, is_lost: bool) {
         let mut state = locked(&self.state);
+        if is_lost {
+            state.spared_until = Some(Instant::now() + (self.opened.elapsed() / 2).max(PAUSES[1]));
+        }
         state.has_refused = true;
         state.answers = 0;
     }
@@ -158,25 +169,40 @@ impl Port {
         }
     }
 
-    /// Waits until it is a request's turn. `None` if all may go. One that cannot be sent again lets the others try.
-    async fn await_turn(&self, is_repeatable: bool) -> Option<Turn<'_>> {
-        let own = async {
-            loop {
-                let turn = self.turn.lock().await;
-                if !self.is_loading() {
-                    return turn;
-                }
-                sleep((self.opened.elapsed() / 100).clamp(PAUSES[0], PAUSES[1])).await;
-                if is_repeatable || Arc::strong_count(&self.repeatable) == 1 {
-                    return turn;
-                }
+    async fn turn_to_repeat(&self) -> Turn<'_> {
+        let turn = self.turn.lock().await;
+        if self.is_loading() {
+            sleep((self.opened.elapsed() / 100).clamp(PAUSES[0], PAUSES[1])).await;
+        }
+        turn
+    }
+
+    /// A request that cannot be sent again is tried only if no other can be.
+    async fn only_turn(&self) -> Turn<'_> {
+        if !self.state().has_refused {
+            sleep(self.patience / HEAD_START_DIVISOR).await;
+        }
+        let _first = self.queue.lock().await;
+        loop {
+            let turn = self.turn.lock().await;
+            let state = self.state();
+            let is_spared = state.spared_until.is_some_and(|until| Instant::now() < until);
+            if state.has_answered || (Arc::strong_count(&self.repeatable) == 1 && !is_spared) {
+                return turn;
             }
-        };
+            drop(turn);
+            sleep(PAUSES[0]).await;
+        }
+    }
+
+    /// Waits until it is a request's turn. `None` if all may go.
+    async fn await_turn(&self, is_repeatable: bool) -> Option<Turn<'_>> {
         tokio::select! {
             biased;
             () = self.released.notified() => None,
             () = sleep_until(self.deadline) => None,
-            turn = own => Some(turn),
+            turn = self.turn_to_repeat(), if is_repeatable => Some(turn),
+            turn = self.only_turn(), if !is_repeatable => Some(turn),
         }
     }
 
@@ -197,9 +223,14 @@ impl Port {
 }
 
 impl Target {
-    /// Sends a request's head until the server takes it, or its 503 is for the client. Returns the connection on
-    /// which the body is to be written, and the response to be read.
-    async fn deliver(self, head: Vec<u8>, kind: Kind, unused: TcpStream) -> io::Result<TcpStream> {
+    /// Sends a request until the server takes it, or its 503 is for the client. Returns the connection on which a
+    /// body that was not kept is to be written, and the response to be read.
+    async fn deliver(
+        self,
+        request: Vec<u8>,
+        kind: Kind,
+        unused: TcpStream,
+    ) -> io::Result<TcpStream> {
         let port = &*self.port;
         let repeatable = (kind == Kind::Idempotent).then(|| Arc::clone(&port.repeatable));
         let mut unused = Some(unused);
@@ -216,7 +247,7 @@ impl Target {
                 Some(server) => server,
                 None => self.connect().await?,
             };
-            server.write_all(&head).await?;
+            server.write_all(&request).await?;
             if kind == Kind::Opaque {
                 port.note_unread(turn);
                 return Ok(server);
@@ -224,7 +255,7 @@ impl Target {
             let is_refused = port.is_refused(&server, &mut turn).await;
             match is_refused {
                 Some(true) => {
-                    port.note_refusal();
+                    port.note_refusal(repeatable.is_none());
                     must_wait = true;
                     if repeatable.is_some() && port.has_time() {
                         continue;

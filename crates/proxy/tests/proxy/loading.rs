@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flocker_proxy::{LoadingWatch, Place};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -13,10 +13,13 @@ use tokio::net::TcpStream;
 use crate::harness::{HOST, Mesh, Node, config, epoch, eventually, raw, raw_backend, read_head};
 
 const WITHIN: Duration = Duration::from_secs(60);
+/// A patience for tests in which no request can be sent again. The first waits for a tenth of it.
+const SHORT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Server {
     has_loaded: AtomicBool,
+    has_accepted: AtomicBool,
     /// The status, method, path and body of each request.
     log: Mutex<Vec<String>>,
 }
@@ -24,6 +27,7 @@ struct Server {
 impl Server {
     /// `/live` works from the start. Returns whether the connection stays open.
     async fn answer(&self, stream: &mut TcpStream) -> bool {
+        self.has_accepted.store(true, Relaxed);
         let head = read_head(stream).await;
         let Some((line, _)) = head.split_once(" HTTP/1.1\r\n") else { return false };
         let is_ready = self.has_loaded.load(Relaxed) || line.ends_with("/live");
@@ -61,6 +65,14 @@ impl Server {
 
 /// Starts a server behind a new node.
 async fn start(mesh: &Mesh, limit: Duration) -> (Arc<Server>, Node, LoadingWatch) {
+    start_with(mesh, 10 * WITHIN, limit).await
+}
+
+async fn start_with(
+    mesh: &Mesh,
+    patience: Duration,
+    limit: Duration,
+) -> (Arc<Server>, Node, LoadingWatch) {
     let server = Arc::<Server>::default();
     let serving = Arc::clone(&server);
     let address = raw_backend(mesh, move |_, mut stream| {
@@ -70,7 +82,7 @@ async fn start(mesh: &Mesh, limit: Duration) -> (Arc<Server>, Node, LoadingWatch
     .await;
     let node = mesh.node(1, config()).await;
     node.route(Place::Local { address, epoch: epoch(1) });
-    let watch = node.proxy.watch_loading(address, WITHIN, limit);
+    let watch = node.proxy.watch_loading(address, patience, limit);
     (server, node, watch)
 }
 
@@ -97,14 +109,14 @@ async fn held_requests_are_served_once_on_routes_and_ports_through_any_node() {
         let at = if is_port { node.open_port(&mesh).await } else { node.address };
         let load = async {
             server.until_repeated("503 GET /page?a=1").await;
-            server.until_repeated("503 DELETE /item").await;
+            server.until_repeated("503 PUT /item 10").await;
             assert!(watch.is_loading());
             server.has_loaded.store(true, Relaxed);
         };
         let (page, item, ()) =
-            tokio::join!(ask(at, "GET /page?a=1", ""), ask(at, "DELETE /item", ""), load);
+            tokio::join!(ask(at, "GET /page?a=1", ""), ask(at, "PUT /item", "10"), load);
         assert_eq!([page, item], ["200", "200"]);
-        assert_eq!(server.served(), ["200 DELETE /item", "200 GET /page?a=1"]);
+        assert_eq!(server.served(), ["200 GET /page?a=1", "200 PUT /item 10"]);
         assert!(!watch.is_loading());
     }
 }
@@ -129,7 +141,7 @@ async fn the_fast_path_holds_requests_although_one_path_works_from_the_start() {
 async fn a_request_that_the_server_may_have_applied_is_never_sent_again() {
     for (body, entry) in [("", "503 POST /pay"), ("10", "503 POST /pay 10")] {
         let mesh = Mesh::new();
-        let (server, node, _watch) = start(&mesh, WITHIN).await;
+        let (server, node, _watch) = start_with(&mesh, SHORT, WITHIN).await;
         assert_eq!(ask(node.address, "POST /pay", body).await, "503");
         assert_eq!(server.log(), [entry]);
     }
@@ -150,6 +162,33 @@ async fn such_a_request_waits_while_another_finds_out() {
     let (page, payment, ()) = tokio::join!(ask(node.address, "GET /page", ""), payment, load);
     assert_eq!([page, payment], ["200", "200"]);
     assert_eq!(server.served(), ["200 GET /page", "200 POST /pay 10"]);
+}
+
+#[tokio::test]
+async fn such_a_request_lets_a_later_one_go_first() {
+    let mesh = Mesh::new();
+    let (server, node, _watch) = start(&mesh, WITHIN).await;
+    let page = async {
+        eventually("the payment has come", || server.has_accepted.load(Relaxed)).await;
+        ask(node.address, "GET /page", "").await
+    };
+    let load = async {
+        server.until_repeated("503 GET /page").await;
+        server.has_loaded.store(true, Relaxed);
+    };
+    let (payment, page, ()) = tokio::join!(ask(node.address, "POST /pay", "10"), page, load);
+    assert_eq!([page, payment], ["200", "200"]);
+}
+
+#[tokio::test]
+async fn without_another_such_requests_are_tried_with_pauses() {
+    let mesh = Mesh::new();
+    let (server, node, _watch) = start_with(&mesh, SHORT, WITHIN).await;
+    let began = Instant::now();
+    let pay = || ask(node.address, "POST /pay", "10");
+    tokio::join!(pay(), pay(), pay(), pay());
+    assert_eq!(server.log(), ["503 POST /pay 10"; 4]);
+    assert!(began.elapsed() >= Duration::from_millis(600), "{:?}", began.elapsed());
 }
 
 #[tokio::test]

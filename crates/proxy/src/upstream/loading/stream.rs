@@ -16,15 +16,15 @@ use crate::codec::http_start::{Kind, is_request};
 pub(crate) struct WatchedStream {
     /// Absent during the delivery, and after its failure.
     socket: Option<TcpStream>,
-    /// Present until the first request's head is whole.
+    /// Present until all that is kept of the first request has come.
     target: Option<Target>,
-    head: Vec<u8>,
+    request: Vec<u8>,
     delivery: Option<BoxFuture<'static, io::Result<TcpStream>>>,
 }
 
 impl WatchedStream {
     pub(in crate::upstream) const fn new(socket: TcpStream, target: Target) -> Self {
-        Self { socket: Some(socket), target: Some(target), head: Vec::new(), delivery: None }
+        Self { socket: Some(socket), target: Some(target), request: Vec::new(), delivery: None }
     }
 
     pub(crate) const fn socket(&self) -> Option<&TcpStream> {
@@ -39,7 +39,8 @@ impl WatchedStream {
 
     /// Ends the watch if the connection begins with anything but an HTTP/1 request.
     fn recognize(&mut self, next: &[u8]) {
-        if let Some(target) = self.target.take_if(|_| self.head.is_empty() && !is_request(next)) {
+        if let Some(target) = self.target.take_if(|_| self.request.is_empty() && !is_request(next))
+        {
             target.port.note_unread(None);
         }
     }
@@ -67,7 +68,7 @@ impl AsyncRead for WatchedStream {
 }
 
 impl AsyncWrite for WatchedStream {
-    /// Takes the first request's head at once. Its body waits for the end of the delivery.
+    /// Takes what is kept of the first request at once. The rest waits for the end of the delivery.
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -78,15 +79,15 @@ impl AsyncWrite for WatchedStream {
         if this.target.is_none() {
             return ready!(this.poll_socket(cx))?.poll_write(cx, bytes);
         }
-        let before = this.head.len();
-        this.head.extend_from_slice(bytes);
-        let Some((kind, length)) = Kind::of(&this.head) else {
+        let before = this.request.len();
+        this.request.extend_from_slice(bytes);
+        let Some((kind, length)) = Kind::of(&this.request) else {
             return Poll::Ready(Ok(bytes.len()));
         };
-        this.head.truncate(length);
+        this.request.truncate(length);
         if let Some((target, socket)) = this.target.take().zip(this.socket.take()) {
-            let head = std::mem::take(&mut this.head);
-            this.delivery = Some(Box::pin(target.deliver(head, kind, socket)));
+            let request = std::mem::take(&mut this.request);
+            this.delivery = Some(Box::pin(target.deliver(request, kind, socket)));
             // A reader that waits for the socket has to poll the delivery instead.
             cx.waker().wake_by_ref();
         }
