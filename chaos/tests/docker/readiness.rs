@@ -33,6 +33,14 @@ async fn visit(project: &Project, page: &str) -> Result<usize> {
     .await
 }
 
+/// Moves a service to the next host. Returns the reported pause and duration, in milliseconds.
+async fn timed_move(project: &Project, service: &str) -> Result<[Option<u64>; 2]> {
+    let to = HOSTS[(project.host_of(service).await? + 1) % HOSTS.len()];
+    let said = project.flocker(&["move", service, "--to", to, "--json"]).await?;
+    let report: serde_json::Value = serde_json::from_str(said.lines().last().unwrap_or_default())?;
+    Ok(["pause_ms", "elapsed_ms"].map(|field| report[field].as_u64()))
+}
+
 async fn check(fleet: &mut Fleet) -> Result<()> {
     fleet.load(&["busybox"])?;
     let project = Project::copy_of(fleet, &fixture("slow-starter")).await?;
@@ -52,11 +60,14 @@ async fn check(fleet: &mut Fleet) -> Result<()> {
     };
     let moves = async {
         let before = visit(&project, "first").await?;
+        let mut longest = None;
         for _ in 0..2 {
-            project.move_on("forge").await?;
+            let [pause, _] = timed_move(&project, "forge").await?;
+            longest = longest.max(pause);
             let failed = visit(&project, "first").await? - before;
             ensure!(failed == 0, "{failed} requests over the container network have failed");
         }
+        ensure!(longest >= Some(4000), "a pause of {longest:?} ms leaves out the loading");
         is_done.store(true, Relaxed);
         Ok(())
     };
@@ -118,13 +129,13 @@ async fn check_late_port(fleet: &mut Fleet) -> Result<()> {
         Ok(())
     })
     .await?;
-    let report = project.flocker(&["move", "late", "--to", to, "--json"]).await?;
+    let [pause, elapsed] = timed_move(&project, "late").await?;
     let open = project.exec("late", "busybox netstat -ltn").await?;
     ensure!(open.contains(":81 "), "the move has succeeded with these ports: {open}");
-    let report: serde_json::Value =
-        serde_json::from_str(report.lines().last().unwrap_or_default())?;
-    let [pause, elapsed] = ["pause_ms", "elapsed_ms"].map(|field| report[field].as_u64());
-    ensure!(pause.map(|pause| pause + 4000) < elapsed, "the first port has waited: {report}");
+    ensure!(
+        pause.map(|pause| pause + 4000) < elapsed,
+        "the first port has waited {pause:?} of {elapsed:?} ms"
+    );
 
     project.exec("late", "touch /data/stuck").await?;
     let said = format!("{:?}", project.move_to("late", from).await);

@@ -2,7 +2,7 @@
 //! parts and decides nothing about a request.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -240,6 +240,13 @@ impl Proxy {
         limit: Duration,
     ) -> LoadingWatch {
         self.shared.context.loading.watch(address, patience, limit)
+    }
+
+    /// Whether requests to the instances at these addresses are held because of a 503. `None` while a first answer
+    /// is awaited.
+    #[must_use]
+    pub fn holds_while_loading(&self, hosts: &[IpAddr]) -> Option<bool> {
+        self.shared.context.loading.holds(hosts)
     }
 
     /// Waits until no request of the service is in flight and its tunnels have ended, each between two parts of its

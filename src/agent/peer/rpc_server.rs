@@ -185,6 +185,7 @@ async fn answer_added(cx: &Arc<Features>, request: AddedRequest) -> Result<Bytes
             return rpc::encode(&samples);
         }
         AddedRequest::Awaited(volume) => return rpc::encode(&startup::awaited(cx, volume)),
+        AddedRequest::Loading(id) => return rpc::encode(&startup::holds_while_loading(cx, id)),
         AddedRequest::LogDirectories => return rpc::encode(&log_directories::own(cx).await),
     })
 }

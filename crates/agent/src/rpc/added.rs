@@ -70,6 +70,8 @@ pub enum AddedRequest {
     AuditPull(Option<flocker_access::audit::Cursor>),
     /// Answered with the samples that the receiver has of a service, or of its machine.
     Usage(Option<ServiceId>),
+    /// Answered with an `Option` of whether the receiver holds requests because a service of the volume answers 503.
+    Loading(VolumeId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -64,6 +64,16 @@ pub fn awaited(cx: &Context, volume: VolumeId) -> Vec<String> {
     found
 }
 
+/// Whether this node holds requests because a service of the volume answers 503. `None` while that is not known yet.
+pub fn holds_while_loading(cx: &Context, volume: VolumeId) -> Option<bool> {
+    let hosts: Vec<_> = locked(&cx.services.instances)
+        .iter()
+        .filter(|instance| instance.volume == volume)
+        .map(|instance| instance.address.ip())
+        .collect();
+    cx.proxy.holds_while_loading(&hosts)
+}
+
 /// The start of one instance.
 pub(super) struct Start<'a> {
     cx: &'a Context,

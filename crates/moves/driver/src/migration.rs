@@ -107,13 +107,14 @@ pub(crate) async fn run(
     let mut clearing = Vec::new();
     let switched = switch(cx, plan, &steps, layers, claimant, &mut clearing).await;
     drop(settled);
-    let now = cx.clock.boot();
+    let mut released_at = cx.clock.boot();
     let abandoned = switched.as_ref().map_or(0, |switched| switched.abandoned);
     connections::report_carried(&steps, plan.volume.id, carried + abandoned);
     let Steps { progress, .. } = steps;
     until_cleared(cx, clearing).await;
     drop(lock);
     if switched.is_ok() {
+        released_at = Box::pin(late_ports::until_loaded(cx, plan)).await.unwrap_or(released_at);
         late_ports::until_served(cx, plan, held_at, (began, &progress)).await?;
     }
     match switched {
@@ -122,7 +123,7 @@ pub(crate) async fn run(
             from: cx.name.clone(),
             to: cx.name_of(plan.target),
             epoch,
-            pause_ms: millis(now - held_at),
+            pause_ms: millis(released_at - held_at),
             elapsed_ms: millis(cx.clock.boot() - began),
             ended: drained.iter().map(|it| it.tunnels_ended + it.answers_ended).sum::<usize>()
                 + abandoned,

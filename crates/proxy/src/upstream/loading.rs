@@ -106,6 +106,19 @@ impl LoadingPorts {
         LoadingWatch(port)
     }
 
+    /// Whether requests to these hosts are held because of a 503. `None` while a first answer is awaited.
+    pub(crate) fn holds(&self, hosts: &[IpAddr]) -> Option<bool> {
+        let busy: Vec<State> = locked(&self.0)
+            .iter()
+            .filter(|(address, _)| hosts.contains(&address.ip()))
+            .filter_map(|(_, port)| port.upgrade())
+            .filter(|port| port.turn.try_lock().is_err() || port.queue.try_lock().is_err())
+            .map(|port| port.state())
+            .collect();
+        let has_refused = busy.iter().any(|state| state.has_refused);
+        (has_refused || busy.is_empty()).then_some(has_refused)
+    }
+
     /// The port at this address, if its server may still be loading.
     pub(super) fn find(&self, address: SocketAddr) -> Option<Arc<Port>> {
         let port = locked(&self.0).get(&address)?.upgrade()?;

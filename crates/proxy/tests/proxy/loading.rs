@@ -1,7 +1,7 @@
 //! A server that answers 503 while it loads. It sees nothing but its clients' requests, and those again only where
 //! that is safe.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -189,6 +189,21 @@ async fn without_another_such_requests_are_tried_with_pauses() {
     tokio::join!(pay(), pay(), pay(), pay());
     assert_eq!(server.log(), ["503 POST /pay 10"; 4]);
     assert!(began.elapsed() >= Duration::from_millis(600), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn the_proxy_says_whether_a_503_still_holds_a_request() {
+    let mesh = Mesh::new();
+    let (server, node, _watch) = start(&mesh, WITHIN).await;
+    let holds = |host: Ipv4Addr| node.proxy.holds_while_loading(&[host.into()]);
+    assert_eq!(holds(Ipv4Addr::LOCALHOST), Some(false));
+    let load = async {
+        eventually("it is held", || holds(Ipv4Addr::LOCALHOST) == Some(true)).await;
+        assert_eq!(holds(Ipv4Addr::UNSPECIFIED), Some(false));
+        server.has_loaded.store(true, Relaxed);
+    };
+    assert_eq!(tokio::join!(ask(node.address, "GET /page", ""), load).0, "200");
+    assert_eq!(holds(Ipv4Addr::LOCALHOST), Some(false));
 }
 
 #[tokio::test]

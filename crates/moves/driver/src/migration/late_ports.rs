@@ -1,5 +1,5 @@
-//! The end of a move: the target still holds connections to ports that its services open late. This waits for them
-//! after all other requests have been released, so it lengthens no pause.
+//! The end of a move: the target still holds connections to ports that its services open late, and requests to a
+//! server that is loading. This waits for them after all other requests have been released, so it lengthens no pause.
 
 use std::time::Duration;
 
@@ -11,13 +11,34 @@ use flocker_api::{ApiError, Progress, StepState};
 use flocker_base::BootTime;
 use flocker_base::clock::millis;
 use flocker_proxy::ProxyConfig;
-use flocker_records::startup::Startup;
+use flocker_records::startup::{Startup, may_be_loading};
 use tokio::sync::mpsc;
 
 use super::Move;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// When the target has stopped holding requests because a server answered 503, if it has been seen to hold any.
+pub(super) async fn until_loaded(cx: &Context, plan: &Move) -> Option<BootTime> {
+    let may_load = cx.map_view().services_with(plan.volume.id).any(|it| may_be_loading(it));
+    if !may_load || lacks(cx, plan.target, Capability::Keeping) {
+        return None;
+    }
+    let request = AddedRequest::Loading(plan.volume.id);
+    let deadline = cx.now() + ProxyConfig::default().max_hold;
+    let mut has_held = false;
+    while cx.now() < deadline {
+        // Also at first: the released requests have to reach the server.
+        tokio::time::sleep(INTERVAL).await;
+        match query_peer::<Option<bool>>(cx, plan.target, &request, ANSWER_TIMEOUT).await {
+            Some(Some(true)) => has_held = true,
+            Some(None) => {}
+            Some(Some(false)) | None => break,
+        }
+    }
+    has_held.then(|| cx.now())
+}
 
 /// Fails once the connections that have waited since `held_at` do.
 pub(super) async fn until_served(
