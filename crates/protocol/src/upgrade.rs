@@ -60,6 +60,8 @@ pub struct Effects {
     pub tasks: BTreeSet<String>,
     /// The services without a volume that get a lease.
     pub singletons: BTreeSet<String>,
+    /// The HTTP servers without a health check in their file that 0.5.0 probed after each start.
+    pub probed: BTreeSet<String>,
     /// The projects that are clones.
     pub clones: BTreeSet<String>,
 }

@@ -11,6 +11,7 @@ use flocker_model::{ProjectSpec, RestartPolicy, RouteKey, SecretUse, ServiceSpec
 use flocker_plan::deploy::key_of_member;
 use flocker_plan::deploy::project::unit;
 use flocker_protocol::upgrade::{Effects, ProjectFile, Question};
+use flocker_records::annotations::STARTUP_REQUESTS;
 use flocker_records::lifecycle::{self, tasks};
 use flocker_records::singletons::needs_lease;
 use flocker_records::view::sites_of;
@@ -32,6 +33,10 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
     effects.tasks.extend(services.map(|service| service.name.to_string()));
     let singletons = view.services().filter(|service| needs_lease(view, service.id));
     effects.singletons.extend(singletons.map(|service| service.name.to_string()));
+    let probed = STARTUP_REQUESTS.keys(view).filter_map(|id| view.service(&id));
+    let unchecked =
+        probed.filter(|it| it.engine.container().is_some_and(|own| own.check.is_none()));
+    effects.probed.extend(unchecked.map(|service| service.name.to_string()));
     let mut added = BTreeSet::new();
     for project in view.projects().map(|listed| &listed.spec) {
         if project.cloned_from.is_some() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flocker_protocol::upgrade::{ProjectFile, Question};
-use flocker_records::annotations::{ROUTE_FROM_FILE, ROUTE_RULE};
+use flocker_records::annotations::{ROUTE_FROM_FILE, ROUTE_RULE, STARTUP_REQUESTS};
 use flocker_records::view::sites_of;
 use flocker_releases_core::upgrade::effects;
 
@@ -59,4 +59,19 @@ async fn a_dry_run_names_exactly_the_routes_that_end_or_get_a_restriction() {
     assert_eq!(listed(&found.inheriting_routes), "http://a.x/api");
     assert_eq!(listed(&found.restricted_added_routes), "http://www.a.x");
     assert_eq!(listed(&found.not_compared), "");
+}
+
+#[tokio::test]
+async fn a_dry_run_names_the_probed_servers_that_have_no_health_check() {
+    let cluster = TestCluster::with_containers(1).await;
+    let node = &cluster.nodes[0];
+    let file = "services:
+  web: {image: app, expose: [1]}
+  checked: {image: app, expose: [1], healthcheck: {test: [CMD, 'true']}}
+  db: {image: app, expose: [1]}
+";
+    cluster.up(file).await;
+    let paths = |name: &str| STARTUP_REQUESTS.set(&node.service(name).id, &b"[]".to_vec());
+    node.cx.map.edit_annotated(&[], &["web", "checked"].map(paths)).unwrap();
+    assert_eq!(listed(&effects(&node.cx.map_view(), &Question::default()).probed), "web");
 }

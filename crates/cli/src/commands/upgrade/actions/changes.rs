@@ -122,7 +122,7 @@ const OF_0_5: [Change; 6] = [
     },
 ];
 
-const OF_0_6: [Change; 20] = [
+const OF_0_6: [Change; 21] = [
     Change {
         name: "storage-driver",
         advice: "These nodes can run no container until Docker uses overlay2 there. \
@@ -153,6 +153,12 @@ const OF_0_6: [Change; 20] = [
         advice: "These services will be frozen while their agent is down or cut off from most nodes. \
             Give 'update_config.order: start-first' to one that should rather run twice.",
         affects: |facts| facts.effects.singletons.clone(),
+    },
+    Change {
+        name: "loading-servers",
+        advice: "Flocker will not ask these servers whether they have loaded. If one answers 503 after \
+            a start, requests such as POST can fail: give it a health check.",
+        affects: |facts| facts.effects.probed.clone(),
     },
     Change {
         name: "history",
