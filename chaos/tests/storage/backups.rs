@@ -1,6 +1,8 @@
 //! A volume is backed up by the schedule, verified and restored on each backend. It is large enough for
 //! its second backup to skip unchanged files, and one changes without a change of its size or time.
 
+use flocker_base::durable;
+
 use super::*;
 
 const FILL: &str = "mkdir in; cd in; echo old >note; touch -d 2020-01-01 note; ln note same; ln -s note link; \
@@ -71,10 +73,39 @@ async fn on_zfs_fuse() -> Result<()> {
     round_trip(mesh).await
 }
 
+/// A restore that finds the file `hold` beside this script renames it to `held`, and waits until that is gone.
+const GATED_RESTIC: &str = r#"#!/bin/sh
+gate=${0%/*}
+if [ "$1" = restore ] && mv "$gate/hold" "$gate/held" 2>/dev/null; then
+  while [ -e "$gate/held" ]; do sleep 0.05; done
+  exit 1
+fi
+PATH=${PATH#*:}
+exec restic "$@"
+"#;
+
+/// Each node runs [`GATED_RESTIC`], from the directory with its name in `gates`.
+async fn with_gated_restic(network: &Network, gates: &Path) -> Result<Mesh> {
+    let folder = tempfile::Builder::new().prefix("flocker-chaos-").tempdir()?;
+    let binary = binary::flocker()?;
+    let mut nodes = Vec::new();
+    for ((name, region), host) in NODES.into_iter().zip(1..) {
+        let gate = gates.join(name);
+        fs::create_dir(&gate)?;
+        durable::write_plain(&gate.join("restic"), GATED_RESTIC.as_bytes(), 0o700)?;
+        let search = format!("{}:{}", gate.display(), std::env::var("PATH")?);
+        let mut node = Node::new(name, region, network.address(host), folder.path(), &binary);
+        node.set_environment(vec![("PATH".to_owned(), search.into())]);
+        nodes.push(node);
+    }
+    Mesh::of_nodes(nodes, folder, binary).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_that_loses_its_master_names_a_command_that_works_as_root() -> Result<()> {
-    let mut mesh = Mesh::start_with(&NODES, &["--storage", "dir"]).await?;
+    let network = Network::claim(3)?;
     let work = tempfile::tempdir()?;
+    let mut mesh = with_gated_restic(&network, work.path()).await?;
     let location = work.path().join("backups").display().to_string();
     mesh.deploy(SNAPSHOT_EVERY).await?;
     let master = mesh.master(0).await?;
@@ -86,6 +117,8 @@ async fn a_restore_that_loses_its_master_names_a_command_that_works_as_root() ->
     node.run(&["backup", "create", VOLUME]).await?;
     in_volume(node, "echo damaged >note").await?;
 
+    let gate = work.path().join(NODES[master].0);
+    File::create_new(gate.join("hold"))?;
     let restoring = tokio::process::Command::new(mesh.binary())
         .args(["backup", "restore", VOLUME, "--replace"])
         .env("FLOCKER_SOCKET", node.client().socket())
@@ -94,10 +127,10 @@ async fn a_restore_that_loses_its_master_names_a_command_that_works_as_root() ->
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let is_importing =
-        |status: &Status| status.operations.iter().any(|own| own.text.starts_with("import into"));
-    mesh.until(master, PATIENCE, "the master receives the files", is_importing).await?;
+    let held = gate.join("held");
+    mesh.until(master, PATIENCE, "the master restores the files", |_| held.exists()).await?;
     mesh.node_mut(master)?.kill().await?;
+    fs::remove_file(held)?;
     let ended = tokio::time::timeout(PATIENCE, restoring.wait_with_output()).await??;
     let said = String::from_utf8_lossy(&ended.stderr);
     let advice = said.split_once("run: flocker ").and_then(|(_, rest)| rest.split_once(';'));
