@@ -13,7 +13,7 @@ use flocker_model::{
 use flocker_replicate::Guid;
 
 use crate::instance::ExitTerms;
-use crate::lifecycle::{self, Phase, revision, revision_in};
+use crate::lifecycle::{self, Phase, revision, revision_in, tasks};
 use crate::{groups, saved_secrets, trials};
 
 /// The revisions that are kept of one service, and how many of those keep their snapshot.
@@ -68,15 +68,21 @@ pub fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pending<'
 
 /// The exit code, if this exit is the service's last.
 pub fn final_code(view: &MapView, service: &ServiceSpec, how: Ended, failures: u32) -> Option<i32> {
+    let update = pending(view, service).filter(|_| !is_finished_task(view, service, how));
     let terms = ExitTerms {
         policy: lifecycle::policy(service),
         failures,
         has_listened: lifecycle::listens(view, service) == Some(true)
             || (how != Ended::Code(0) && lifecycle::takes_requests(view, service)),
         has_volume: service.volume.is_some(),
-        update: pending(view, service).map(|pending| pending.policy.failure_action),
+        update: update.map(|pending| pending.policy.failure_action),
     };
     terms.final_code(how)
+}
+
+/// Whether a task has done its work with this exit. That passes its update, however soon it comes.
+pub fn is_finished_task(view: &MapView, service: &ServiceSpec, how: Ended) -> bool {
+    how == Ended::Code(0) && tasks::is_task(view, service)
 }
 
 /// Whether this exit is a success, and so no failure to report.

@@ -165,6 +165,9 @@ impl Reporter {
             .filter(|(of, _)| *of == revision)
             .map_or(0, |(_, count)| count);
         let code = updates::final_code(&view, &spec, exit.how, failures);
+        if updates::is_finished_task(&view, &spec, exit.how) {
+            super::updates::pass(&cx, &spec);
+        }
         if code.is_none() {
             self.failures.insert(service, (revision, failures.saturating_add(1)));
             if exit.how == Ended::Unknown || !tasks::is_marked_here(&cx, service) {

@@ -13,6 +13,7 @@ use flocker_gossip::model::{
     FailureAction, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdateOutcome,
 };
 use flocker_plan::model::Decode as _;
+use flocker_records::lifecycle::tasks::is_declared;
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::trials::{self, Trial};
 use flocker_records::updates::{self, Pending};
@@ -206,7 +207,7 @@ async fn monitor(cx: Arc<Context>, (id, update): (ServiceId, u64)) {
     }
 }
 
-/// An instance of this definition has stayed healthy for long enough.
+/// An instance of this definition has stayed healthy for long enough, or has done its task.
 pub(super) fn pass(cx: &Context, service: &ServiceSpec) {
     if let Some(pending) = updates::pending(&cx.map_view(), service) {
         crate::context::trials::note(cx, service, Trial::end);
@@ -292,7 +293,9 @@ pub fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
     };
     let can_return = old.volume_id() == new.volume_id()
         || capabilities::require(cx, Capability::VolumeChanges).is_ok();
-    let works = !is_down && cx.phase(old) == Phase::Active && can_return;
+    // To return to a task would be to run it again.
+    let works =
+        !is_down && cx.phase(old) == Phase::Active && can_return && !is_declared(&view, old);
     updates::begin(&view, (old, &new), works, cx.clock.wall())
         .map(|it| Edit::PutProgress(Box::new(it)))
 }

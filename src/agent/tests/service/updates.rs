@@ -7,7 +7,7 @@ use flocker_agent::service::updates::record_for;
 use flocker_base::sync::locked;
 use flocker_gossip::map::{Amendment, Edit};
 use flocker_gossip::model::ServiceSpec;
-use flocker_records::updates;
+use flocker_records::{trials, updates};
 use tokio::sync::mpsc;
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
@@ -229,6 +229,27 @@ async fn an_update_that_exits_with_success_is_rolled_back() {
         assert!(wait(&cluster).await.expect_err("it failed").message.contains("rolled back"));
         cluster.until_state("app", ServiceState::Running).await;
         assert_eq!(cluster.nodes[0].service("app").command, ["v1"]);
+    }
+}
+
+#[tokio::test]
+async fn the_exit_of_an_updated_task_does_not_start_its_previous_version() {
+    for (policy, code) in [("", 0), ("restart: 'no',", 1)] {
+        for data in ["", "volumes: ['data:/data'],"] {
+            let kind = format!("{policy} {data} deploy: {{update_config: {{CONFIG}}}}");
+            let task = |command, config| file(&kind, command, config).replace("expose: [1], ", "");
+            let cluster = TestCluster::with_containers(1).await;
+            cluster.up(&task("v1", NONE)).await;
+            wait(&cluster).await.expect("it runs");
+            cluster.up(&task("v2", LONG)).await;
+            let (node, new) = new_instance(&cluster).await;
+            node.engine.exit(new.service, code);
+            let ended = if code == 0 { ServiceState::Completed } else { ServiceState::Failed };
+            cluster.until_state("app", ended).await;
+            let service = node.service("app");
+            assert_eq!(service.command, ["v2"], "{kind}");
+            assert!(trials::undecided(&node.cx.map_view(), &service).is_none(), "{kind}");
+        }
     }
 }
 
