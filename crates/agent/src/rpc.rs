@@ -378,6 +378,17 @@ pub enum SnapshotCommand {
         /// Its newest snapshot, as the asker saw it.
         tip: Guid,
     },
+    /// The dry run of [`Self::Restore`], which an agent before 0.6.0 does not know.
+    PlanRestore {
+        /// The volume.
+        volume: VolumeId,
+        /// The snapshot.
+        snapshot: Guid,
+        /// The nodes that have it.
+        holders: Vec<StoreId>,
+        /// The path in the volume.
+        path: Vec<u8>,
+    },
 }
 
 /// What a node has of a volume.

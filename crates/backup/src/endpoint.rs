@@ -7,9 +7,9 @@ use std::time::Duration;
 use flocker_agent::catalog::grouped::as_group;
 use flocker_agent::context::Context;
 use flocker_agent::volume::storage;
-use flocker_api::ApiError;
+use flocker_api::{ApiError, VolumeChanged};
 use flocker_base::{Epoch, Name, VolumeId};
-use flocker_protocol::backup::{Backup, BackupCommand};
+use flocker_protocol::backup::{BackupCommand, PathRestore};
 use flocker_protocol::link::Link;
 use flocker_protocol::reply::Outcome;
 use flocker_records::groups;
@@ -80,15 +80,14 @@ pub(crate) async fn run(
             let verified = link.unless_cancelled(guarded(cx, temporary, None, downloading)).await;
             reply.encode(verified.and(remove_temporary(cx, temporary).await)?)
         }
+        BackupCommand::Path(access, request, reply) => {
+            let restic = open(access).await?;
+            reply.encode(Box::pin(restore_path(cx, link, &restic, request)).await?)
+        }
         BackupCommand::RestorePath { access, backup, volume, path, reply } => {
             let restic = open(access).await?;
-            let outside = blocking(cx, move |backend| Ok(backend.outside_pool(volume))).await?;
-            let (temporary, parent) = create_temporary(cx, outside.is_some()).await?;
-            let restoring =
-                restore_path(cx, link, (&restic, &backup), (volume, path), (temporary, &parent));
-            let kept = Box::pin(restoring).await;
-            remove_temporary(cx, temporary).await?;
-            reply.encode(kept?)
+            let request = PathRestore { backup, volume, path, is_plan: false };
+            reply.encode(Box::pin(restore_path(cx, link, &restic, request)).await?.kept)
         }
     }
 }
@@ -139,16 +138,32 @@ async fn remove_temporary(cx: &Arc<Context>, id: VolumeId) -> Result<(), ApiErro
 async fn restore_path(
     cx: &Arc<Context>,
     link: &mut Link,
-    (restic, backup): (&Restic, &Backup),
-    (volume, path): (VolumeId, String),
+    restic: &Restic,
+    request: PathRestore,
+) -> Result<VolumeChanged, ApiError> {
+    let volume = request.volume;
+    let outside = blocking(cx, move |backend| Ok(backend.outside_pool(volume))).await?;
+    let (temporary, parent) = create_temporary(cx, outside.is_some()).await?;
+    let done = Box::pin(restore_through(cx, link, restic, request, (temporary, &parent))).await;
+    remove_temporary(cx, temporary).await?;
+    done
+}
+
+/// Downloads the path into a temporary volume, and restores it from there.
+async fn restore_through(
+    cx: &Arc<Context>,
+    link: &mut Link,
+    restic: &Restic,
+    request: PathRestore,
     (temporary, parent): (VolumeId, &Path),
-) -> Result<Option<String>, ApiError> {
+) -> Result<VolumeChanged, ApiError> {
+    let PathRestore { backup, volume, path, is_plan } = request;
     // A backup from before the volume became a group has that member in its root.
     let member = groups::root_member(&cx.map_view(), volume).filter(|_| !backup.is_group);
     let stored = member
         .as_ref()
         .and_then(|member| Path::new(&path).strip_prefix(member.as_str()).ok()?.to_str());
-    let downloading = download(restic, backup, Extent::Path(stored.unwrap_or(&path)), parent);
+    let downloading = download(restic, &backup, Extent::Path(stored.unwrap_or(&path)), parent);
     let root = link.unless_cancelled(guarded(cx, temporary, None, downloading)).await?;
     let open = Box::new(move || {
         let tree: Box<dyn Tree> = Box::new(FolderTree::new(&root)?);
@@ -158,5 +173,5 @@ async fn restore_path(
         }
     });
     let steps = StepReporter::new(cx, mpsc::channel(1).0);
-    Ok(restore::path(cx, volume, open, path.into_bytes(), &steps).await?.kept)
+    restore::path(cx, volume, open, path.into_bytes(), is_plan, &steps).await
 }

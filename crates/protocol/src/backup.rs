@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flocker_api::{ContainerChange, Schema};
+use flocker_api::{ContainerChange, Schema, VolumeChanged};
 use flocker_base::{Name, VolumeId, WallTime};
 use flocker_documents::isolation::Restrictions;
 use flocker_replicate::Guid;
@@ -115,6 +115,16 @@ pub struct Restore {
     pub isolation: Restrictions,
 }
 
+/// One file or directory goes back in place.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PathRestore {
+    pub backup: Backup,
+    pub volume: VolumeId,
+    pub path: String,
+    /// A dry run downloads the path too, since its contents decide whether services restart.
+    pub is_plan: bool,
+}
+
 /// For one node. The volume `None` stands for the cluster's definitions.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BackupCommand {
@@ -134,7 +144,8 @@ pub enum BackupCommand {
     Verify(Access, Backup, #[serde(skip)] Reply<()>),
     /// Restores all files, or a member's, into the import that is open on this link.
     Stage(Access, Backup, Option<Name>, #[serde(skip)] Reply<()>),
-    /// Restores one path in place. Returns where the replaced file is kept, if there was one.
+    Path(Access, PathRestore, #[serde(skip)] Reply<VolumeChanged>),
+    /// [`Self::Path`] as agents before 0.6.0 know it. Returns where the replaced file is kept, if there was one.
     RestorePath {
         access: Access,
         backup: Backup,

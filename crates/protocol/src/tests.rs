@@ -143,6 +143,7 @@ fn commands_keep_their_json() {
         {"Remove":$ID}
         {"Verify":[$ACCESS,$BACKUP]}
         {"Stage":[$ACCESS,$BACKUP,"db"]}
+        {"Path":[$ACCESS,{"backup":$BACKUP,"volume":$ID,"path":"a","is_plan":true}]}
         {"RestorePath":{"access":$ACCESS,"backup":$BACKUP,"volume":$ID,"path":"a"}}
         {"Load":[$ACCESS,{"images":{},"files":"1"}]}
         {"Upload":[$ID,{"since":1,"taken":2,"snapshot":null,"origin":{"point":"v1","inconsistency":null,"release":3,"services_digest":null,"definitions_unix_ms":null}}]}"#,

@@ -68,6 +68,7 @@ pub fn start(cx: &Arc<SnapshotContext>, order: SnapshotCommand) -> u64 {
     let orders = Arc::clone(&cx.snapshot_operations);
     orders.start(move |progress| async move {
         let told = StepReporter::new(&cx, progress);
+        let is_plan = matches!(order, SnapshotCommand::PlanRestore { .. });
         match order {
             SnapshotCommand::Snapshot { volume } => snapshot(&cx, volume).await,
             SnapshotCommand::Scrub { volume } => {
@@ -80,11 +81,12 @@ pub fn start(cx: &Arc<SnapshotContext>, order: SnapshotCommand) -> u64 {
             SnapshotCommand::Rollback { volume, to } => {
                 Box::pin(restore::rollback(&cx, volume, to, &told)).await
             }
-            SnapshotCommand::Restore { volume, snapshot, holders, path } => {
+            SnapshotCommand::Restore { volume, snapshot, holders, path }
+            | SnapshotCommand::PlanRestore { volume, snapshot, holders, path } => {
                 let (owned, runtime) = (Arc::clone(&cx), tokio::runtime::Handle::current());
                 let open =
                     Box::new(move || browse::open(&owned, &runtime, volume, snapshot, &holders));
-                Box::pin(restore::path(&cx, volume, open, path, &told)).await
+                Box::pin(restore::path(&cx, volume, open, path, is_plan, &told)).await
             }
             SnapshotCommand::Clone { volume, snapshot, names, policy } => {
                 clone::clone(&cx, volume, snapshot, names, &policy).await

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::context::error::{StepError, of_backend};
+use flocker_agent::prediction;
 use flocker_agent::service::{gate, pairs, updates};
 use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Intent, Permit};
@@ -148,6 +149,7 @@ pub async fn path(
     volume: VolumeId,
     from: tree::Opener,
     path: Vec<u8>,
+    is_plan: bool,
     told: &StepReporter<'_>,
 ) -> Result<VolumeChanged, ApiError> {
     let volume = spec(cx, volume)?;
@@ -160,6 +162,13 @@ pub async fn path(
     }
     let must_stop = stops_services(cx, volume.id, &path, &content).await;
     let what = format!("restore {} in {}", tree::shown(&path), volume.name);
+    if is_plan {
+        let mut plan = VolumeChanged { dry_run: true, ..changed(&volume.name, what) };
+        if must_stop {
+            plan.containers = Box::pin(prediction::of_replaced_data(cx, volume.id)).await;
+        }
+        return Ok(plan);
+    }
     let change = |permit| copy(cx, &volume, from, (path, content), must_stop, permit);
     if must_stop {
         let work = Box::pin(while_stopped(cx, &volume, what, true, told, change));
@@ -171,12 +180,7 @@ pub async fn path(
 }
 
 /// Whether a volume's services must stop while this path is restored.
-pub(crate) async fn stops_services(
-    cx: &Context,
-    volume: VolumeId,
-    path: &[u8],
-    content: &Content,
-) -> bool {
+async fn stops_services(cx: &Context, volume: VolumeId, path: &[u8], content: &Content) -> bool {
     let mut mounted = Vec::from_iter(log_directory::split_off(cx, volume).await);
     for service in cx.services_of(volume) {
         mounted.extend(mount_sources(cx, &service).await);

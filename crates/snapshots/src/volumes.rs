@@ -8,6 +8,7 @@ use flocker_agent::catalog::browse::{Found, find, with_tree};
 use flocker_agent::catalog::inventory;
 use flocker_agent::catalog::selector::{self, Catalog, Known, id};
 use flocker_agent::context::Context;
+use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::lookup::{find_volume, master};
 use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::prediction;
@@ -27,8 +28,7 @@ use flocker_replicate::{Guid, tree};
 use tokio::sync::mpsc;
 
 use crate::context::SnapshotContext;
-use crate::restore::stops_services;
-use crate::{changed, members, operations, sqlite, trash};
+use crate::{changed, members, operations, trash};
 
 /// Most volumes made of one snapshot at a time.
 const MAX_CLONES: usize = 100;
@@ -183,15 +183,14 @@ async fn restore_path(
         let work = Box::pin(members::roll_back(cx, &found, vec![member], dry_run, progress));
         return with_containers(cx, volume, work).await;
     }
+    let snapshot = found.snapshot.info.guid;
+    let holders = found.snapshot.nodes.clone();
     if dry_run {
         let mut containers = Vec::new();
-        if into.is_none() {
-            let asked = path.clone();
-            let content =
-                with_tree(cx, &found, move |tree| sqlite::classify(&[tree], &asked)).await?;
-            if stops_services(cx, volume, &path, &content).await {
-                containers = Box::pin(prediction::of_replaced_data(cx, volume)).await;
-            }
+        if into.is_none() && !lacks(cx, master(cx, volume)?, Capability::Keeping) {
+            let order = SnapshotCommand::PlanRestore { volume, snapshot, holders, path };
+            let planning = operations::run_on(cx, master(cx, volume)?, order, progress);
+            containers = planning.await?.containers;
         }
         let what = if info.is_folder() { "the directory" } else { "the file" };
         let text = match into {
@@ -214,8 +213,7 @@ async fn restore_path(
         return Err(ApiError::new(ErrorCode::Usage, text)
             .hint(format!("flocker snapshot rollback {name} {snapshot}")));
     }
-    let Known { info, nodes: holders, .. } = found.snapshot.clone();
-    let order = SnapshotCommand::Restore { volume, snapshot: info.guid, holders, path };
+    let order = SnapshotCommand::Restore { volume, snapshot, holders, path };
     let done = operations::run_on(cx, master(cx, volume)?, order, progress).await?;
     Ok(report(&found, VolumeChanged { snapshot: Some(found.snapshot.name()), ..done }))
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flocker_agent::context::Context;
 use flocker_agent::context::barrier::catch_up;
+use flocker_agent::context::capabilities::{Capability, lacks};
 use flocker_agent::context::master_loss::MasterWatch;
 use flocker_agent::context::operation::{self, Operation};
 use flocker_agent::state::events::About;
@@ -18,7 +19,9 @@ use flocker_agent::state::operation_records::{Kind, Subject};
 use flocker_api::{ApiError, ErrorCode};
 use flocker_base::Name;
 use flocker_gossip::model::ServiceSpec;
-use flocker_protocol::backup::{Action, BackupCommand, Restore, Restored, RestoredItem};
+use flocker_protocol::backup::{
+    Action, BackupCommand, PathRestore, Restore, Restored, RestoredItem,
+};
 use flocker_protocol::with_hint;
 use flocker_releases::deployment::replacement;
 use flocker_releases::deployment::waiting::awaitable;
@@ -315,19 +318,29 @@ impl Coordinator<'_> {
             backup: Some(backup.clone()),
             ..RestoredItem::new("path", &path, Action::Replace)
         };
-        if !request.is_plan {
-            let command = |reply| BackupCommand::RestorePath {
-                access: archive.access(),
-                backup: backup.clone(),
-                volume: volume.id,
-                path,
-                reply,
-            };
-            item.kept =
-                self.user.run_on(master(&self.cx, volume.id)?, command, "restoring").await?;
-            item.action = if item.kept.is_some() { Action::Replace } else { Action::Create };
+        let node = master(&self.cx, volume.id)?;
+        let access = archive.access();
+        let backup = backup.clone();
+        let volume = volume.id;
+        let is_plan = request.is_plan;
+        let mut containers = Vec::new();
+        if !lacks(&self.cx, node, Capability::Keeping) {
+            let asked = PathRestore { backup, volume, path, is_plan };
+            let command = |reply| BackupCommand::Path(access, asked, reply);
+            let text = if is_plan { "downloading" } else { "restoring" };
+            let done = self.user.run_on(node, command, text).await?;
+            self.user.warn(done.warnings).await;
+            item.kept = done.kept;
+            containers = done.containers;
+        } else if !is_plan {
+            let command =
+                |reply| BackupCommand::RestorePath { access, backup, volume, path, reply };
+            item.kept = self.user.run_on(node, command, "restoring").await?;
         }
-        Ok(Restored { is_plan: request.is_plan, items: vec![item], ..Restored::default() })
+        if !is_plan && item.kept.is_none() {
+            item.action = Action::Create;
+        }
+        Ok(Restored { is_plan, items: vec![item], containers, ..Restored::default() })
     }
 }
 

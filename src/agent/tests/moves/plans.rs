@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flocker_base::durable::write_plain;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -111,6 +112,20 @@ async fn restarts_and_ways_back_name_the_dependants_too() {
         sleep(BACKGROUND).await;
         verify(&cluster, command, services).await;
     }
+}
+
+#[tokio::test]
+async fn the_restore_of_a_file_names_the_services_if_it_replaces_a_database() {
+    let cluster = deployed(SHOP).await;
+    let file = cluster.mounts("db")["/data"].join("app");
+    let write = |content: &str| write_plain(&file, content.as_bytes(), 0o600).unwrap();
+    write("text");
+    cluster.nodes[0].run("flocker snapshot create data --name before").await.unwrap();
+    let command = "snapshot restore data before app";
+    verify(&cluster, command, &[]).await;
+    // Only the master has this version.
+    write("SQLite format 3\0");
+    verify(&cluster, command, &["db", "side", "web", "worker"]).await;
 }
 
 #[tokio::test]

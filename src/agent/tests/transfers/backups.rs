@@ -244,6 +244,33 @@ async fn a_wrong_key_a_newer_format_and_a_damaged_pack_start_nothing_as_root() {
 }
 
 #[tokio::test]
+async fn the_restore_of_a_path_names_the_containers_that_it_restarts_as_root() {
+    const DATABASE: &str = "SQLite format 3\0";
+    let (cluster, _location) = shop(SHOP).await;
+    let database = cluster.mounts("web")["/uploads"].join("app.db");
+    write(&database, DATABASE);
+    back_up(&cluster, Selection::default()).await;
+    // Only the backup shows that it is a database.
+    fs::remove_file(&database).unwrap();
+    for (path, restarts) in [("-[a]*", false), ("app.db", true)] {
+        let asked =
+            Restore { selection: volume("uploads"), path: Some(path.into()), ..Restore::default() };
+        let before = cluster.running("web").await.1.started;
+        let plan = restore(&cluster, &Restore { is_plan: true, ..asked.clone() }).await.unwrap();
+        assert!(!database.exists());
+        assert_eq!(cluster.running("web").await.1.started, before);
+
+        let done = restore(&cluster, &asked).await.unwrap();
+        cluster.settle().await;
+        assert_eq!(cluster.running("web").await.1.started != before, restarts, "{path}");
+        let named = done.containers.iter().map(|it| (it.service.as_str(), it.stops, it.starts));
+        assert_eq!(Vec::from_iter(named), Vec::from_iter(restarts.then_some(("web", 1, 1))));
+        assert_eq!(plan.containers, done.containers, "{path}");
+    }
+    assert_eq!(read(&cluster, "uploads", "app.db").await.unwrap(), DATABASE);
+}
+
+#[tokio::test]
 async fn a_file_a_member_and_a_project_go_back_and_what_they_replace_is_kept_as_root() {
     let (cluster, _location) = shop(SHOP).await;
     back_up(&cluster, Selection::default()).await;
