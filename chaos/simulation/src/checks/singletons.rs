@@ -43,7 +43,9 @@ pub(crate) fn on_work(container: &Container) {
         if [own.node, latest.node].iter().any(|node| history.is_gone(*node, now())) {
             return history.excuse(Check::SingletonRunsOnce);
         }
-        let (service, old, new) = (container.service, own.node + 1, latest.node + 1);
+        let service = container.service;
+        let old = own.node + 1;
+        let new = latest.node + 1;
         let text = format!("{service} works on n{old} after its successor has started on n{new}");
         history.violate(Check::SingletonRunsOnce, service.project, text);
     }
