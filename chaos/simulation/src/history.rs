@@ -121,6 +121,8 @@ pub(crate) struct History {
     pub(crate) steps: Vec<usize>,
     /// The model's commands that a fault has struck, each with the number of its steps until then.
     pub(crate) interruptions: Vec<(&'static str, usize)>,
+    /// The operations that have had a verdict of [`Check::ContainersAsPlanned`].
+    pub(crate) compared: Vec<&'static str>,
     /// The situations in which the model's routes have been compared.
     pub(crate) situations: BTreeSet<&'static str>,
     pub(crate) writes: Vec<Write>,

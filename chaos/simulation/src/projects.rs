@@ -27,6 +27,8 @@ pub(crate) struct Variant {
     pub(crate) is_together: bool,
     /// Most releases give the shop's database a `log-directory`.
     pub(crate) has_log: bool,
+    /// The shop's web server writes no file outside its volumes, so it can move at no cost.
+    pub(crate) web_follows: bool,
 }
 
 pub(crate) static VARIANT: OnceLock<Variant> = OnceLock::new();
@@ -120,6 +122,11 @@ impl Service {
 
     pub(crate) fn is_singleton(self) -> bool {
         self.name == "beat"
+    }
+
+    /// Whether it must follow its project's volumes by itself. It then has no files of its own.
+    pub(crate) fn follows(self) -> bool {
+        self.name == "web" && VARIANT.get().is_some_and(|variant| variant.web_follows)
     }
 
     pub(crate) fn is_member(self) -> bool {

@@ -1,4 +1,4 @@
-//! Every server also writes a file outside its volumes. Only an update and a failover may lose that.
+//! Most servers also write a file outside their volumes. Only an update and a failover may lose that.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -67,7 +67,8 @@ fn file(container: &Container) -> PathBuf {
 
 fn identity(container: &Container) -> Option<(ServiceId, String)> {
     let key = container.launch.container.as_ref()?.spec.options.label(label::LAYER)?;
-    (!container.is_job()).then(|| (container.service_id(), key.to_owned()))
+    let has_files = !container.is_job() && !container.service.follows();
+    has_files.then(|| (container.service_id(), key.to_owned()))
 }
 
 /// Gives the container its layer, and compares that with the service's last write.

@@ -1,4 +1,5 @@
 //! On a healthy cluster, an operation stops and starts exactly the containers that its dry run and its result name.
+//! A quiet operation names none.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,10 +15,11 @@ use super::{Check, settled};
 use crate::cluster::{query, within};
 use crate::history::{Outcome, history};
 use crate::machine::containers::Container;
-use crate::operations::Command;
+use crate::operations::{Command, catalog};
 
-const WITH_DRY_RUN: [&str; 10] = [
+const WITH_DRY_RUN: [&str; 11] = [
     "move",
+    "node cordon",
     "node drain",
     "node undrain",
     "rebalance",
@@ -78,7 +80,8 @@ pub(crate) async fn judge(command: &Command) -> bool {
     let first = locked(&CHANGES).len();
     let report = command.attempt().await;
     let ended = now();
-    if report.outcome != Outcome::Done || !has_dry_run(&command.line) {
+    let has_plan = has_dry_run(&command.line);
+    if report.outcome != Outcome::Done || !(has_plan || catalog::is_quiet(command.name)) {
         if report.outcome != Outcome::Refused {
             // A deployment returns before its first container has stopped.
             within(LIMIT, async || is_at_rest(ended, REST).await).await.ok();
@@ -95,7 +98,7 @@ pub(crate) async fn judge(command: &Command) -> bool {
     let outcome = within(LIMIT, async || {
         is_at_rest(ended, REST).await?;
         let seen = ContainerChange::sum(locked(&CHANGES)[first..].iter().map(|it| it.1.clone()));
-        if report.plan.is_null() {
+        if has_plan && report.plan.is_null() {
             return Err("its dry run has failed".to_owned());
         }
         for (what, named) in [("dry run", &planned), ("result", &reported)] {
@@ -110,6 +113,7 @@ pub(crate) async fn judge(command: &Command) -> bool {
         Ok(())
     });
     let outcome = outcome.await.map_err(|why| format!("after '{}', {why}", command.line));
+    history().compared.push(command.name);
     history().judge(Check::ContainersAsPlanned, command.project, outcome);
     true
 }

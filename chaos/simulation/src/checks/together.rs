@@ -63,7 +63,8 @@ pub(super) fn replicas_agree(lost: &Machine) -> bool {
     })
 }
 
-/// Verifies that the stateless services join the volumes when they are restarted. Returns whether these have the same master and replicas.
+/// Verifies that a web server without files has followed the volumes by itself, and that the other stateless services
+/// join them at a restart. Returns whether the volumes have the same master and replicas.
 pub(crate) async fn can_fail_over_whole(status: &Status) -> bool {
     if status.services.iter().any(|service| service.wanted.is_some_and(|count| count > 1)) {
         return false;
@@ -77,7 +78,8 @@ pub(crate) async fn can_fail_over_whole(status: &Status) -> bool {
     let shop = || containers.iter().filter(|own| own.service.project == SHOP && own.serves());
     let homes = shop().filter(|own| own.launch.one_of.is_none());
     let homes: BTreeSet<_> = homes.map(|own| own.node).collect();
-    let apart: Vec<_> = shop().filter(|own| !homes.contains(&own.node)).collect();
+    let may_stay = shop().filter(|own| !own.service.follows());
+    let apart: Vec<_> = may_stay.filter(|own| !homes.contains(&own.node)).collect();
     for own in apart {
         let line = format!("service restart {}", own.service.name);
         drop(Command::new(cluster::machines()[own.node], SHOP, &line).run().await);

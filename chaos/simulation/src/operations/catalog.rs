@@ -156,6 +156,10 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Operation> {
     [DISRUPTIVE, EMERGENCY, QUIET].into_iter().flatten()
 }
 
+pub(crate) fn is_quiet(name: &str) -> bool {
+    QUIET.iter().any(|operation| operation.name == name)
+}
+
 /// What is wrong with the release of an operation that must not succeed.
 pub(crate) fn bug_of(name: &str) -> Option<Bug> {
     match name {

@@ -68,6 +68,9 @@ fn finish(history: &History) -> ! {
             usize::from(history.beside(action).any(|other| !other.is_fault()));
         coverage.beside_fault += usize::from(history.beside(action).any(|other| other.is_fault()));
     }
+    for name in &history.compared {
+        report.coverage.entry((*name).to_owned()).or_default().compared += 1;
+    }
     for (name, step) in &history.interruptions {
         report.interruptions.entry((*name).to_owned()).or_default().insert(*step);
     }

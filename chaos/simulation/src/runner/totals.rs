@@ -31,6 +31,8 @@ pub(super) struct Coverage {
     pub(super) succeeded: usize,
     pub(super) beside_operation: usize,
     pub(super) beside_fault: usize,
+    /// How often its containers were compared with its plan.
+    pub(super) compared: usize,
 }
 
 #[derive(Default)]
@@ -58,6 +60,7 @@ impl Totals {
             sum.succeeded += own.succeeded;
             sum.beside_operation += own.beside_operation;
             sum.beside_fault += own.beside_fault;
+            sum.compared += own.compared;
         }
         for (name, steps) in &report.interruptions {
             self.interruptions.entry(name.clone()).or_default().extend(steps);
@@ -104,22 +107,29 @@ impl Totals {
         has_passed
     }
 
-    /// Returns whether everything has succeeded at least once, and what can meet other actions has done so.
+    /// Returns whether everything has succeeded at least once, what can meet other actions has done so, and each
+    /// dry run has had a verdict.
     fn print_coverage(&self, is_model: bool) -> bool {
-        println!("{:32} begun  succeeded  beside an operation  beside a fault", "");
+        println!(
+            "{:32} begun  succeeded  beside an operation  beside a fault  compared with its plan",
+            ""
+        );
         let concurrent = operations::names().chain(faults::names()).map(|name| (name, true));
         let probes = faults::lasting::names().chain([faults::PROBE]).map(|name| (name, false));
         let of_cluster = concurrent.chain(probes).filter(|_| !is_model);
         let mut is_complete = true;
         for (name, must_overlap) in of_cluster.chain(life::names().map(|name| (name, false))) {
-            let Coverage { begun, succeeded, beside_operation, beside_fault } =
+            let Coverage { begun, succeeded, beside_operation, beside_fault, compared } =
                 self.coverage.get(name).copied().unwrap_or_default();
             let overlaps = !must_overlap || (beside_operation > 0 && beside_fault > 0);
             let has_worked = succeeded > 0 || operations::catalog::bug_of(name).is_some();
-            let mark = if has_worked && overlaps { "" } else { "  NOT COVERED" };
+            let lacks_verdict = compared == 0
+                && must_overlap
+                && operations::catalog::all().any(|it| it.name == name && it.has_dry_run());
+            let mark = if has_worked && overlaps && !lacks_verdict { "" } else { "  NOT COVERED" };
             is_complete &= mark.is_empty();
             println!(
-                "{name:32} {begun:5} {succeeded:10} {beside_operation:20} {beside_fault:15}{mark}"
+                "{name:32} {begun:5} {succeeded:10} {beside_operation:20} {beside_fault:15} {compared:23}{mark}"
             );
         }
         is_complete

@@ -70,12 +70,15 @@ fn choose_names(seed: u64) -> Vec<&'static str> {
     names
 }
 
-/// One of the seed's own operations that has a dry run. With `adds_other` also any that needs no backup.
-fn choose_rehearsed(enabled: &[&'static Operation], adds_other: bool) -> Vec<&'static Operation> {
-    let all = || DISRUPTIVE.iter().filter(|operation| operation.has_dry_run());
-    let own = try_pick(all().filter(|it| enabled.iter().any(|own| own.name == it.name)));
-    let other = adds_other.then(|| pick(all().filter(|operation| !operation.uses_backups())));
-    other.into_iter().chain(own).collect()
+/// One of the seed's own operations whose containers are known in advance, and any with a dry run that needs no backup.
+/// If the seed's operations were named, it is all of those instead.
+fn choose_rehearsed(enabled: &[&'static Operation], are_named: bool) -> Vec<&'static Operation> {
+    let own = enabled.iter().copied().filter(|it| it.has_dry_run() || catalog::is_quiet(it.name));
+    if are_named {
+        return own.collect();
+    }
+    let other = pick(catalog::all().filter(|it| it.has_dry_run() && !it.uses_backups()));
+    std::iter::once(other).chain(try_pick(own)).collect()
 }
 
 impl Plan {
@@ -110,6 +113,7 @@ impl Plan {
                 // Seeds with an outage alternate too.
                 is_together: (seed + seed / OUTAGE_EVERY).is_multiple_of(2),
                 has_log: seed.is_multiple_of(3) && !names.contains(&"storage change"),
+                web_follows: seed % 4 >= 2,
             },
             has_address: seed % 3 == 1 || names.contains(&"address add"),
             operators: if operations.is_empty() { 0 } else { pick([1, 2, 3, 3, 4]) },
@@ -123,7 +127,7 @@ impl Plan {
                 1..8 => Ending::Lasting(pick(lasting::ALL)),
                 _ => Ending::PowerLoss,
             },
-            rehearsed: choose_rehearsed(&operations, only.is_empty()),
+            rehearsed: choose_rehearsed(&operations, !only.is_empty()),
             operations,
             emergency,
             faults,
