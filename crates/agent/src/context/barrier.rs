@@ -80,28 +80,23 @@ pub async fn reaches_half(cx: &Context) -> bool {
     is_half(cx, &answers)
 }
 
-/// The barrier with the live ones of these nodes. Returns whether more than half of them took part.
-pub(crate) async fn reaches_majority(cx: &Context, nodes: &[StoreId]) -> bool {
-    let live = nodes.iter().copied().filter(|node| cx.is_live(*node)).collect();
-    count_reached(cx, nodes, &exchange(cx, live).await) * 2 > nodes.len()
+/// The barrier with the live ones of these nodes, of which this is one. Returns whether more than half of them have had
+/// the same map as this one.
+pub async fn reaches_majority(cx: &Context, nodes: &[StoreId]) -> bool {
+    let peers = nodes.iter().copied().filter(|node| *node != cx.me && cx.is_live(*node));
+    let answers = join_all(peers.map(|peer| with_peer(cx, peer))).await;
+    let equal = answers.into_iter().flatten().filter(|(_, is_equal)| *is_equal).count();
+    (equal + 1) * 2 > nodes.len()
 }
 
 fn is_half(cx: &Context, answers: &BTreeMap<StoreId, Vec<Record>>) -> bool {
     let all = members(cx);
-    count_reached(cx, &all, answers) * 2 >= all.len()
-}
-
-fn count_reached(
-    cx: &Context,
-    nodes: &[StoreId],
-    answers: &BTreeMap<StoreId, Vec<Record>>,
-) -> usize {
-    let reached = nodes.iter().filter(|node| {
+    let reached = all.iter().filter(|node| {
         **node == cx.me
             || answers.contains_key(*node)
             || (cx.is_live(**node) && lacks(cx, **node, Capability::Operations))
     });
-    reached.count()
+    reached.count() * 2 >= all.len()
 }
 
 /// The barrier with all nodes, even suspected ones, before a command concludes that it has nothing to do.
@@ -139,10 +134,11 @@ pub(crate) async fn exchange(
 ) -> BTreeMap<StoreId, Vec<Record>> {
     peers.retain(|peer| *peer != cx.me && !lacks(cx, *peer, Capability::Operations));
     let answers = join_all(peers.clone().into_iter().map(|peer| with_peer(cx, peer))).await;
-    peers.into_iter().zip(answers).filter_map(|(peer, claims)| Some((peer, claims?))).collect()
+    peers.into_iter().zip(answers).filter_map(|(peer, answer)| Some((peer, answer?.0))).collect()
 }
 
-async fn with_peer(cx: &Context, peer: StoreId) -> Option<Vec<Record>> {
+/// Returns the peer's claims, and whether it has had the same map as this node.
+async fn with_peer(cx: &Context, peer: StoreId) -> Option<(Vec<Record>, bool)> {
     let began = cx.now();
     let mut claims = None;
     let mut own_roots = BTreeSet::new();
@@ -151,20 +147,21 @@ async fn with_peer(cx: &Context, peer: StoreId) -> Option<Vec<Record>> {
         let root = cx.map.root();
         let request = AddedRequest::Barrier(root);
         let Some(answer) = query_peer::<Answer>(cx, peer, &request, ANSWER_TIMEOUT).await else {
-            return claims;
+            return claims.map(|claims| (claims, false));
         };
         // Later claims do not matter: their owners see those of this node.
         claims = claims.or(Some(answer.claims));
         own_roots.extend([root, cx.map.root()]);
         peer_roots.insert(answer.root);
         let waited = cx.now().saturating_since(began);
-        if !own_roots.is_disjoint(&peer_roots)
+        let is_equal = !own_roots.is_disjoint(&peer_roots);
+        if is_equal
             || answer.digest.is_none()
             || !can_merge(cx)
             || (waited >= EQUAL_TIMEOUT && answer.digest == Some(digest(&cx.map_view())))
             || waited >= REPAIR_TIMEOUT
         {
-            return claims;
+            return claims.map(|claims| (claims, is_equal));
         }
         sleep(waited / 8).await;
     }

@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use flocker_agent::context::barrier;
 use flocker_agent::service::stateless::{executor, singleton};
 use flocker_agent::state::stateless::LocalInstance;
-use flocker_base::ServiceId;
 use flocker_base::sync::locked;
-use flocker_records::singletons;
+use flocker_base::{ServiceId, StoreId};
+use flocker_records::annotations::SINGLETON_PROPOSAL;
+use flocker_records::singletons::{self, Claim};
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually};
 use crate::engine::Instance;
@@ -135,4 +137,19 @@ async fn no_successor_starts_while_an_outdated_instance_is_being_created() {
     assert!(processes(&cluster).await.is_empty());
     locked(state).own.remove(&outdated);
     cluster.running("beat").await;
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_store_a_proposal_is_no_part_of_a_majority() {
+    let cluster = TestCluster::with_containers(2).await;
+    let cx = &cluster.nodes[0].cx;
+    let both = [cx.me, cluster.nodes[1].cx.me];
+    assert!(barrier::reaches_majority(cx, &both).await);
+    cluster.nodes[1].fill_disk();
+    let id = ServiceId::from_bytes([7; 16]);
+    let proposal = Claim::proposal(id, 0, both.into());
+    // No controller removes the proposal of a node that does not exist.
+    let key = (id, StoreId::from_bytes([7; 16]));
+    cx.map.edit_annotated(&[], &[SINGLETON_PROPOSAL.set(&key, &proposal)]).unwrap();
+    assert!(!barrier::reaches_majority(cx, &both).await);
 }
