@@ -20,7 +20,7 @@ use crate::images::ImageReport;
 use crate::lifecycle::schedule;
 use crate::lost_copies::LostCopy;
 use crate::rewinds::Rewind;
-use crate::singletons::Claim;
+use crate::singletons::{Claim, Proposal};
 use crate::trials::Trial;
 use crate::{mirrors, startup};
 pub use family::{Codec, Family, remove_about};
@@ -117,7 +117,7 @@ annotations! {
     SHARED_STORAGE: "shared-storage/" (ServiceId, StoreId) => String, JSON, IGNORED;
     /// The last epoch that the node has won of a singleton's lease.
     SINGLETON: "singleton/" (ServiceId, StoreId) => Claim, JSON, "that node replaces it";
-    SINGLETON_PROPOSAL: "singleton-proposal/" (ServiceId, StoreId) => Claim, JSON, IGNORED;
+    SINGLETON_PROPOSAL: "singleton-proposal/" (ServiceId, StoreId) => Proposal, JSON, IGNORED;
     SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
     STARTUP: "startup/" ServiceId => startup::Startup, JSON, "it is learnt again";
     /// The paths that release 0.5 has stored of clients' requests. They are only ever removed.

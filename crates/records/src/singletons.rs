@@ -16,7 +16,7 @@ use crate::view::networks_of;
 /// How the id of such a lease begins. A volume's has its time of creation there.
 const LEASE_PREFIX: [u8; 6] = [0xfe; 6];
 
-/// The last epoch that a node has won, or with epoch zero a lease that it proposes.
+/// The last epoch that a node has won, or with epoch zero a lease that nobody may have won yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// Rises when a lease is replaced, because its voters were removed from the cluster.
@@ -61,6 +61,15 @@ impl Claim {
     }
 }
 
+/// A node's part in the choice of a lease, which follows Disk Paxos. Of equal ballots, the greater node's is the later.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The number of its latest attempt.
+    pub ballot: u32,
+    /// The last lease that it has proposed, and in which ballot.
+    pub lease: Option<(u32, Claim)>,
+}
+
 /// Whether this is a single container that is updated stop-first, and to which nothing connects.
 pub fn is_singleton(view: &MapView, service: &ServiceSpec) -> bool {
     service.instances == 1
@@ -95,15 +104,20 @@ pub fn next_generation(view: &MapView, service: ServiceId) -> u32 {
     newest(view, service).map_or(0, |claim| claim.generation.saturating_add(1))
 }
 
-/// The proposals for that generation which could still be won, each with its node.
-pub fn proposals(view: &MapView, service: ServiceId) -> Vec<(StoreId, Claim)> {
-    let generation = next_generation(view, service);
+/// The last attempt that any node has begun.
+pub fn last_ballot(view: &MapView, service: ServiceId) -> Option<(u32, StoreId)> {
     let all = SINGLETON_PROPOSAL.under(view, &service);
-    all.filter_map(|(node, claim)| Some((node, claim?)))
-        .filter(|(node, claim)| {
-            claim.generation == generation && !is_removed(view, *node) && !claim.is_void(view)
-        })
-        .collect()
+    all.filter_map(|(node, proposal)| Some((proposal?.ballot, node))).max()
+}
+
+/// The only lease of this generation that a node may already be using.
+pub fn last_proposed(view: &MapView, service: ServiceId, generation: u32) -> Option<Claim> {
+    SINGLETON_PROPOSAL
+        .under(view, &service)
+        .filter_map(|(node, proposal)| Some((node, proposal?.lease?)))
+        .filter(|(_, (_, claim))| claim.generation == generation && !claim.is_void(view))
+        .max_by_key(|(node, (ballot, _))| (*ballot, *node))
+        .map(|(_, (_, claim))| claim)
 }
 
 /// Whether another node has taken the lease from this one, whose instance is therefore frozen for good.

@@ -127,8 +127,6 @@ pub struct State {
     pub stuck_volumes: Vec<VolumeId>,
     /// This node's claims on the leases of singletons. The map has copies.
     pub(crate) claims: BTreeMap<ServiceId, Claim>,
-    /// The leases that it has proposed, and that a majority has agreed to.
-    pub(crate) agreed_leases: BTreeSet<VolumeId>,
     /// Whether another node is to run a singleton, and needs this one to get its lease.
     pub(crate) is_lease_awaited: bool,
     layer_locks: BTreeMap<ServiceId, Arc<tokio::sync::Mutex<()>>>,

@@ -9,12 +9,17 @@ use flocker_agent::state::stateless::LocalInstance;
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId};
 use flocker_records::annotations::SINGLETON_PROPOSAL;
-use flocker_records::singletons::{self, Claim};
+use flocker_records::singletons::{self, Claim, Proposal};
 
 use crate::agent::wiring::testing::{TestCluster, TestNode, eventually};
 use crate::engine::Instance;
 
 const BEAT: &str = "services: {beat: {image: beat, restart: always}}";
+
+fn with_order(order: &str) -> String {
+    let policy = format!("deploy: {{update_config: {{order: {order}}}}}");
+    format!("services: {{beat: {{image: beat, restart: always, {policy}}}}}")
+}
 
 /// Deploys the singleton, and returns its id and the index of its node.
 async fn deploy(cluster: &TestCluster) -> (ServiceId, usize) {
@@ -22,7 +27,8 @@ async fn deploy(cluster: &TestCluster) -> (ServiceId, usize) {
     cluster.settle().await;
     let (home, _) = cluster.running("beat").await;
     let id = home.service("beat").id;
-    let is_known = |node: &TestNode| singletons::newest(&node.cx.map_view(), id).is_some();
+    let is_known =
+        |node: &TestNode| singletons::newest(&node.cx.map_view(), id).is_some_and(|it| it.holds);
     eventually("all know the lease", async || cluster.nodes.iter().all(is_known).then_some(()))
         .await;
     home.cx.services.stateless.until_told(&home.cx.live_peers(), Duration::from_secs(60)).await;
@@ -104,10 +110,6 @@ async fn one_of_two_nodes_starts_a_singleton_that_the_other_cannot_know() {
 async fn a_running_instance_gets_a_lease_and_gives_it_back_without_a_restart() {
     let cluster = TestCluster::with_containers(1).await;
     let node = &cluster.nodes[0];
-    let with_order = |order| {
-        let policy = format!("deploy: {{update_config: {{order: {order}}}}}");
-        format!("services: {{beat: {{image: beat, restart: always, {policy}}}}}")
-    };
     cluster.up(&with_order("start-first")).await;
     cluster.settle().await;
     let (id, before) = (node.service("beat").id, processes(&cluster).await);
@@ -147,9 +149,54 @@ async fn a_node_that_cannot_store_a_proposal_is_no_part_of_a_majority() {
     assert!(barrier::reaches_majority(cx, &both).await);
     cluster.nodes[1].fill_disk();
     let id = ServiceId::from_bytes([7; 16]);
-    let proposal = Claim::proposal(id, 0, both.into());
+    let proposal = Proposal::default();
     // No controller removes the proposal of a node that does not exist.
     let key = (id, StoreId::from_bytes([7; 16]));
     cx.map.edit_annotated(&[], &[SINGLETON_PROPOSAL.set(&key, &proposal)]).unwrap();
     assert!(!barrier::reaches_majority(cx, &both).await);
+}
+
+#[tokio::test]
+async fn of_two_leases_that_lost_nodes_have_proposed_the_later_is_taken() {
+    let cluster = TestCluster::with_containers(5).await;
+    cluster.up(&with_order("start-first")).await;
+    cluster.settle().await;
+    let (home, _) = cluster.running("beat").await;
+    let id = home.service("beat").id;
+    let others: Vec<usize> =
+        (0..5).filter(|index| cluster.nodes[*index].cx.me != home.cx.me).collect();
+    let store = |other: usize| cluster.nodes[others[other]].cx.me;
+    // The first node is never lost, because the test deploys through it.
+    let [earlier, later] = [(2, 7), (3, 8)].map(|(other, ballot)| {
+        let claim = Claim::proposal(id, 0, [home.cx.me, store(0), store(other)].into());
+        let proposal = Proposal { ballot, lease: Some((ballot, claim.clone())) };
+        let change = SINGLETON_PROPOSAL.set(&(id, store(other)), &proposal);
+        home.cx.map.edit_annotated(&[], &[change]).unwrap();
+        claim.lease
+    });
+    assert_ne!(earlier, later);
+    cluster.converge().await;
+    cluster.isolate(others[2]).await;
+    cluster.isolate(others[3]).await;
+    cluster.up(&with_order("stop-first")).await;
+    let lease = eventually("it has a lease", async || singleton::valid_lease(&home.cx, id)).await;
+    assert_eq!(lease, later);
+}
+
+#[tokio::test]
+async fn a_lease_whose_only_voter_is_removed_is_replaced() {
+    let mut cluster = TestCluster::with_containers(2).await;
+    let (id, index) = deploy(&cluster).await;
+    let first = singletons::newest(&cluster.nodes[index].cx.map_view(), id).expect("a lease");
+    cluster.isolate(index).await;
+    let lost = cluster.nodes.remove(index).cx.name.clone();
+    let node = &cluster.nodes[0];
+    node.run(&format!("flocker node rm {lost} --yes --force")).await.unwrap();
+    cluster.running("beat").await;
+    let second = eventually("the new lease is published", async || {
+        singletons::newest(&node.cx.map_view(), id).filter(|it| it.holds && it.lease != first.lease)
+    })
+    .await;
+    assert_eq!(second.generation, first.generation + 1);
+    assert_eq!(singleton::valid_lease(&node.cx, id), Some(second.lease));
 }

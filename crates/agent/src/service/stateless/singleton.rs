@@ -6,7 +6,7 @@
 //! ```
 
 use flocker_base::sync::locked;
-use flocker_base::{BootTime, ServiceId, StoreId, VolumeId};
+use flocker_base::{BootTime, Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::nodes::is_removed;
 use flocker_records::singletons;
@@ -60,7 +60,7 @@ pub(super) fn rival(cx: &Context, service: ServiceId) -> Option<StoreId> {
     let is_unfenced = |node| {
         needs_lease(&view, service)
             && (lacks(cx, node, Capability::Keeping)
-                || singletons::newest(&view, service).is_none())
+                || singletons::newest(&view, service).is_none_or(|it| it.epoch == Epoch::ZERO))
     };
     nodes
         .into_iter()

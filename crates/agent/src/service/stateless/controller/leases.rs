@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
+use flocker_base::{ServiceId, StoreId, VolumeId};
 use flocker_gossip::lease::{LeaseView, VolumeFacts};
 use flocker_gossip::map::MapView;
 use flocker_placement::voters::voters_of_holder;
@@ -65,7 +65,6 @@ impl SingletonLeases {
             return;
         }
         let mut kept = BTreeSet::new();
-        let mut wanted = BTreeSet::new();
         let mut is_awaited = false;
         for service in self.services(view, homes) {
             let home = homes.map(|homes| homes.get(&service).copied());
@@ -78,7 +77,6 @@ impl SingletonLeases {
                 });
             let step = lease::next(&observed);
             if step != Step::Release {
-                wanted.insert(service);
                 kept.extend(observed.newest.as_ref().map(|claim| claim.lease));
                 self.run(service, step, &observed);
             }
@@ -86,11 +84,7 @@ impl SingletonLeases {
                 self.explain(view, service, &observed);
             }
         }
-        {
-            let mut state = locked(&cx.services.stateless.state);
-            state.agreed_leases.retain(|lease| kept.contains(lease));
-            state.is_lease_awaited = is_awaited;
-        }
+        locked(&cx.services.stateless.state).is_lease_awaited = is_awaited;
         for lease in &std::mem::take(&mut self.used) - &kept {
             cx.leases.stand_down(lease);
             let is_started = self.spawn(Subject::Lease(lease), move |cx| async move {
@@ -100,7 +94,7 @@ impl SingletonLeases {
             self.used.extend((!is_started).then_some(lease));
         }
         self.used.append(&mut kept);
-        self.publish(view, &wanted);
+        self.publish(view);
     }
 
     /// The services of which this node has a claim, or an instance or the share that needs a lease.
@@ -132,14 +126,6 @@ impl SingletonLeases {
         // This node's claim is last, and so wins against its published copy.
         let claims = singletons::newest(view, service).into_iter().chain(own.clone());
         let newest = claims.max_by_key(Claim::order).filter(|claim| !claim.is_void(view));
-        let newest = newest.or_else(|| {
-            let mut proposals = singletons::proposals(view, service).into_iter();
-            proposals.find(|(node, _)| *node == cx.me).map(|(_, claim)| claim)
-        });
-        let is_agreed = newest.as_ref().is_some_and(|claim| {
-            claim.epoch > Epoch::ZERO
-                || locked(&cx.services.stateless.state).agreed_leases.contains(&claim.lease)
-        });
         // One that is being released may still look as if it were held.
         let id = newest.as_ref().map(|claim| claim.lease);
         let id = id.filter(|id| !self.busy.contains(&Subject::Lease(*id)));
@@ -153,7 +139,6 @@ impl SingletonLeases {
             own,
             newest,
             lease,
-            is_agreed,
             has_instance: is_needed && has_instance,
             has_share: is_needed && has_share,
             has_rival: singleton::rival(cx, service).is_some(),
@@ -221,16 +206,15 @@ impl SingletonLeases {
     }
 
     /// Writes this node's claims. A start does not wait for that, so a full disk keeps no singleton down.
-    fn publish(&mut self, view: &MapView, wanted: &BTreeSet<ServiceId>) {
+    fn publish(&mut self, view: &MapView) {
         let me = self.cx.me;
         let claims = locked(&self.cx.services.stateless.state).claims.clone();
         let present = claims.iter().filter(|(service, _)| view.service(service).is_some());
         let mut changes: Vec<_> = present
             .filter_map(|(service, claim)| SINGLETON.update(view, &(*service, me), claim))
             .collect();
-        let gone = |(service, node): &(ServiceId, StoreId)| {
-            *node == me && !claims.contains_key(service) && !wanted.contains(service)
-        };
+        let gone =
+            |(service, node): &(ServiceId, StoreId)| *node == me && view.service(service).is_none();
         changes.extend(SINGLETON.keys(view).filter(gone).map(|key| SINGLETON.remove(&key)));
         let proposals = SINGLETON_PROPOSAL.keys(view).filter(gone);
         changes.extend(proposals.map(|key| SINGLETON_PROPOSAL.remove(&key)));
@@ -264,9 +248,13 @@ impl SingletonLeases {
 
 async fn propose(cx: &Context, service: ServiceId) -> bool {
     match Box::pin(proposal::agree(cx, service)).await {
-        Ok(agreed) => {
-            locked(&cx.services.stateless.state).agreed_leases.extend(agreed);
-            agreed.is_some()
+        Ok(None) => false,
+        Ok(Some(claim)) => {
+            let claims = &mut locked(&cx.services.stateless.state).claims;
+            if claims.get(&service).is_none_or(|own| own.generation < claim.generation) {
+                claims.insert(service, claim);
+            }
+            true
         }
         Err(error) => {
             if let Some(listed) = cx.map_view().service(&service) {

@@ -8,12 +8,10 @@ use flocker_records::singletons::Claim;
 pub(crate) struct Observed {
     /// This node's last claim.
     pub(crate) own: Option<Claim>,
-    /// The newest claim of any node, or else what this one has proposed.
+    /// The newest claim of any node, unless nobody can win its lease.
     pub(crate) newest: Option<Claim>,
     /// The lease of that claim.
     pub(crate) lease: Option<LeaseView>,
-    /// Whether it is known that no node campaigns for another lease.
-    pub(crate) is_agreed: bool,
     /// Whether an instance that needs the lease is here, even one that is starting or stopping.
     pub(crate) has_instance: bool,
     /// Whether the next instance is to start here.
@@ -39,7 +37,7 @@ pub(crate) enum Step {
 }
 
 pub(crate) fn next(observed: &Observed) -> Step {
-    let Observed { own, newest, lease, is_agreed, has_instance, has_share, has_rival } = observed;
+    let Observed { own, newest, lease, has_instance, has_share, has_rival } = observed;
     let is_wanted = *has_instance || *has_share;
     let is_campaigning = lease.as_ref().is_some_and(|lease| lease.campaigning);
     if let Some(own) = own.as_ref().filter(|own| own.holds) {
@@ -68,7 +66,7 @@ pub(crate) fn next(observed: &Observed) -> Step {
     let is_unknown = newest.is_some() && lease.is_none();
     if is_campaigning || is_unknown || (*has_rival && !has_instance) {
         Step::Wait
-    } else if *is_agreed {
+    } else if newest.is_some() {
         Step::Campaign
     } else {
         Step::Propose
@@ -123,9 +121,7 @@ mod tests {
     fn a_node_campaigns_only_for_a_lease_that_is_agreed() {
         let new = Observed { has_share: true, ..Observed::default() };
         assert_eq!(next(&new), Step::Propose);
-        let proposed = Observed { newest: Some(claim(0, false)), lease: lease(None, false), ..new };
-        assert_eq!(next(&proposed), Step::Propose);
-        let agreed = Observed { is_agreed: true, ..proposed };
+        let agreed = Observed { newest: Some(claim(0, false)), lease: lease(None, false), ..new };
         assert_eq!(next(&agreed), Step::Campaign);
         let won = Observed { lease: lease(Some(1), false), ..agreed };
         assert_eq!(next(&won), Step::Record(claim(1, true)));

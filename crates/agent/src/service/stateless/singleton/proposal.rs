@@ -1,12 +1,13 @@
 //! Agrees on a singleton's first lease. Two leases with other voters would each allow an instance.
 //!
-//! A node writes its proposal, exchanges the map with a majority, and goes on only if it then sees no other lease.
-//! Of two nodes that do so, at least one sees the other's proposal, and takes that up in its next attempt.
+//! A node announces a ballot, and then proposes the last lease that anyone has proposed, or else its own. It exchanges
+//! the map with a majority after each step. The lease is chosen if it then sees no later ballot: the node of such a
+//! ballot will see this lease, and propose it too.
 
-use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
+use flocker_base::{ServiceId, StoreId, WallTime};
 use flocker_placement::voters::{MIN_VOTERS, choose_voters};
 use flocker_records::annotations::SINGLETON_PROPOSAL;
-use flocker_records::singletons::{self, Claim};
+use flocker_records::singletons::{self, Claim, Proposal};
 use flocker_tasks::spawn_blocking;
 
 use crate::context::nodes::possible_voters;
@@ -35,26 +36,41 @@ pub(crate) fn is_possible(cx: &Context, service: ServiceId) -> bool {
 }
 
 /// Returns the lease for which this node may campaign, unless it has to try again.
-pub(crate) async fn agree(cx: &Context, service: ServiceId) -> anyhow::Result<Option<VolumeId>> {
+pub(crate) async fn agree(cx: &Context, service: ServiceId) -> anyhow::Result<Option<Claim>> {
     let view = cx.map_view();
+    if singletons::newest(&view, service).is_some_and(|newest| !newest.is_void(&view)) {
+        return Ok(None);
+    }
     let generation = singletons::next_generation(&view, service);
-    let mut proposals = singletons::proposals(&view, service).into_iter();
-    let claim = proposals.find(|(node, _)| *node != cx.me).map_or_else(
-        || {
+    let last = singletons::last_ballot(&view, service);
+    let ballot = last.map_or(0, |(ballot, _)| ballot.saturating_add(1));
+    let lease = SINGLETON_PROPOSAL.readable(&view, &(service, cx.me)).and_then(|own| own.lease);
+    if !announce(cx, service, generation, Proposal { ballot, lease }).await? {
+        return Ok(None);
+    }
+    let claim =
+        singletons::last_proposed(&cx.map_view(), service, generation).unwrap_or_else(|| {
             let voters = choose_voters(&[cx.me], &possible_voters(cx).0, &[]);
             Claim::proposal(service, generation, voters.unwrap_or_else(|| [cx.me].into()))
-        },
-        |(_, claim)| claim,
-    );
-    if let Some(change) = SINGLETON_PROPOSAL.update(&view, &(service, cx.me), &claim) {
-        let map = cx.map.clone();
-        spawn_blocking(move || map.edit_annotated(&[], &[change])).await??;
-    }
-    let has_majority = barrier::reaches_majority(cx, &electorate(cx, service)).await;
+        });
+    let lease = Some((ballot, claim.clone()));
+    let is_chosen = announce(cx, service, generation, Proposal { ballot, lease }).await?;
+    Ok(is_chosen.then_some(claim))
+}
+
+/// Returns whether a majority has the proposal, and knows neither a later ballot nor a lease of this generation.
+async fn announce(
+    cx: &Context,
+    service: ServiceId,
+    generation: u32,
+    proposal: Proposal,
+) -> anyhow::Result<bool> {
+    let change = SINGLETON_PROPOSAL.set(&(service, cx.me), &proposal);
+    let map = cx.map.clone();
+    spawn_blocking(move || map.edit_annotated(&[], &[change])).await??;
+    let has_majority = Box::pin(barrier::reaches_majority(cx, &electorate(cx, service))).await;
     let view = cx.map_view();
-    let proposals = singletons::proposals(&view, service);
-    let is_alone = singletons::newest(&view, service).is_none_or(|newest| newest.is_void(&view))
-        && proposals.iter().any(|(node, _)| *node == cx.me)
-        && proposals.iter().all(|(_, proposal)| *proposal == claim);
-    Ok((has_majority && is_alone).then_some(claim.lease))
+    Ok(has_majority
+        && singletons::last_ballot(&view, service) == Some((proposal.ballot, cx.me))
+        && singletons::next_generation(&view, service) == generation)
 }
