@@ -117,6 +117,8 @@ annotations! {
     SHARED_STORAGE: "shared-storage/" (ServiceId, StoreId) => String, JSON, IGNORED;
     /// The last epoch that the node has won of a singleton's lease.
     SINGLETON: "singleton/" (ServiceId, StoreId) => Claim, JSON, "that node replaces it";
+    /// Present once the node has run a release that gives singletons a lease. Gossip forgets the release of a lost node.
+    SINGLETON_FENCING: "singleton-fencing/" StoreId => (), JSON, IGNORED;
     SINGLETON_PROPOSAL: "singleton-proposal/" (ServiceId, StoreId) => Proposal, JSON, IGNORED;
     SNAPSHOT: "snapshot/" (VolumeId, String) => Guid, BYTES, "the name keeps no snapshot";
     STARTUP: "startup/" ServiceId => startup::Startup, JSON, "it is learnt again";

@@ -8,6 +8,7 @@ use flocker_agent::service::stateless::{executor, singleton};
 use flocker_agent::state::stateless::LocalInstance;
 use flocker_base::sync::locked;
 use flocker_base::{ServiceId, StoreId};
+use flocker_gossip::membership::Liveness;
 use flocker_records::annotations::SINGLETON_PROPOSAL;
 use flocker_records::singletons::{self, Claim, Proposal};
 
@@ -199,4 +200,30 @@ async fn a_lease_whose_only_voter_is_removed_is_replaced() {
     .await;
     assert_eq!(second.generation, first.generation + 1);
     assert_eq!(singleton::valid_lease(&node.cx, id), Some(second.lease));
+}
+
+#[tokio::test]
+async fn no_node_takes_over_while_one_of_the_previous_release_is_unreachable() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.isolate(2).await;
+    let old = cluster.nodes[2].cx.me;
+    let version = cluster.nodes[2].cx.members.borrow().nodes[&old].facts.version.clone();
+    let announce = |version: &str| {
+        cluster.change_member(2, |member| {
+            member.liveness = Liveness::Suspected;
+            member.facts.version = version.to_owned();
+        });
+    };
+    announce("0.5.0+c3ffffffff");
+    cluster.up(BEAT).await;
+    let id = cluster.nodes[0].service("beat").id;
+    eventually("a node says why it waits", async || {
+        let mut failures = cluster.nodes.iter().flat_map(|node| node.cx.events.failures_of(id));
+        failures.find(|failure| failure.text.contains("unreachable node"))
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert!(processes(&cluster).await.is_empty());
+    announce(&version);
+    cluster.running("beat").await;
 }

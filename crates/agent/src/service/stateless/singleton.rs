@@ -8,8 +8,7 @@
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, ServiceId, StoreId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
-use flocker_records::nodes::is_removed;
-use flocker_records::singletons;
+use flocker_records::annotations::{SINGLETON, SINGLETON_FENCING};
 pub use flocker_records::singletons::{is_singleton, needs_lease};
 
 pub(super) mod lease;
@@ -49,22 +48,37 @@ pub(crate) fn deadlines(cx: &Context, now: BootTime) -> Vec<(ServiceId, BootTime
     deadlines.collect()
 }
 
-/// Another node that may still run the singleton, whatever the lease says. One that is reachable has yet to stop
-/// it. One that is not has no deadline for it if its release knows no such lease, or there has been none.
+/// Another node that may run the singleton, whatever the lease says.
 pub(super) fn rival(cx: &Context, service: ServiceId) -> Option<StoreId> {
     let view = cx.map_view();
-    let mut nodes = Vec::new();
-    for (node, report) in &locked(&cx.services.stateless.state).peer_reports {
-        nodes.extend(report.runs.iter().any(|runs| runs.service == service).then_some(*node));
-    }
-    let is_unfenced = |node| {
-        needs_lease(&view, service)
-            && (lacks(cx, node, Capability::Keeping)
-                || singletons::newest(&view, service).is_none_or(|it| it.epoch == Epoch::ZERO))
+    let is_leased = needs_lease(&view, service);
+    let holds = valid_lease(cx, service).is_some();
+    let is_rival = |node: StoreId| {
+        let said = locked(&cx.services.stateless.state)
+            .peer_reports
+            .get(&node)
+            .map(|report| (report.runs.iter().any(|runs| runs.service == service), report.takes));
+        let is_known = cx.members.borrow().nodes.contains_key(&node)
+            || SINGLETON_FENCING.contains(&view, &node);
+        let is_old = !is_known || lacks(cx, node, Capability::Keeping);
+        match said {
+            // It has yet to stop its instance.
+            Some((runs, _)) if cx.is_live(node) => runs,
+            _ if !is_leased => false,
+            // An instance that started without a lease has no deadline until its node has won one.
+            Some((true, _)) => {
+                let claim = SINGLETON.readable(&view, &(service, node));
+                is_old || claim.is_none_or(|claim| claim.epoch == Epoch::ZERO)
+            }
+            // It may have started one since, unless it was leaving or saw that this node ran it.
+            Some((false, takes)) => is_old && takes && !holds,
+            None => is_old && !holds,
+        }
     };
+    let mut nodes = view.nodes().map(|listed| &listed.spec);
     nodes
-        .into_iter()
-        .find(|node| !is_removed(&view, *node) && (cx.is_live(*node) || is_unfenced(*node)))
+        .find(|node| node.store != cx.me && !node.removed && !node.witness && is_rival(node.store))
+        .map(|node| node.store)
 }
 
 /// Whether an instance of the service may start here, as far as other instances are concerned.

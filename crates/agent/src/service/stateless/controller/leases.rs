@@ -9,7 +9,7 @@ use flocker_base::{ServiceId, StoreId, VolumeId};
 use flocker_gossip::lease::{LeaseView, VolumeFacts};
 use flocker_gossip::map::MapView;
 use flocker_placement::voters::voters_of_holder;
-use flocker_records::annotations::{SINGLETON, SINGLETON_PROPOSAL};
+use flocker_records::annotations::{SINGLETON, SINGLETON_FENCING, SINGLETON_PROPOSAL};
 use flocker_records::singletons::{self, Claim};
 use flocker_tasks::{SpawnBoxed as _, spawn_blocking};
 use tokio::task::JoinSet;
@@ -213,6 +213,7 @@ impl SingletonLeases {
         let mut changes: Vec<_> = present
             .filter_map(|(service, claim)| SINGLETON.update(view, &(*service, me), claim))
             .collect();
+        changes.extend(SINGLETON_FENCING.update(view, &me, &()));
         let gone =
             |(service, node): &(ServiceId, StoreId)| *node == me && view.service(service).is_none();
         changes.extend(SINGLETON.keys(view).filter(gone).map(|key| SINGLETON.remove(&key)));
