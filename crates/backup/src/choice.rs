@@ -38,6 +38,18 @@ struct State {
     is_whole: bool,
 }
 
+impl State {
+    /// Definitions that are newer than the data may tell of a job whose work the data lacks.
+    fn forget_later_jobs(&mut self) {
+        if self.backups.values().any(|backup| backup.taken < self.saved_at) {
+            let saved = &self.definitions;
+            let awaited = saved.service_specs().filter(|service| saved.is_awaited(service));
+            let awaited = Vec::from_iter(awaited.map(|job| job.id));
+            self.definitions.exit_codes.retain(|task, _| !awaited.contains(task));
+        }
+    }
+}
+
 pub(crate) async fn choose(
     archive: &Archive,
     request: &Restore,
@@ -76,6 +88,7 @@ pub(crate) async fn choose(
         else {
             continue;
         };
+        state.forget_later_jobs();
         choice.add(&project, &state, &found);
         later_volumes.extend(choice.add_later_volumes(
             &project,

@@ -141,11 +141,11 @@ impl Input<'_> {
             .collect();
         for (service, draft) in saved.services.iter().zip(&drafts.services) {
             self.service(&mut plan, service.clone(), &ids)?;
-            self.keep_outcome(&mut plan, &service.spec, ids[&service.spec.id]);
             if service.spec.volume.is_none() {
                 placer.check_instances(draft, (ids[&service.spec.id], service.spec.instances))?;
             }
         }
+        self.keep_outcomes(&mut plan, &ids);
         self.later_services(&mut plan);
         self.order_members(&mut plan, &ids);
         self.secrets(&mut plan)?;
@@ -254,34 +254,36 @@ impl Input<'_> {
             container.options.peers.retain(relink);
         }
         plan.report.items.push(RestoredItem::new("service", &name, action(old, &service)));
-        if old.is_some() && !self.backups.is_empty() && self.is_part_of_migration(&service.spec) {
-            // The backup may be from before the job had completed.
+        let depends_on = &service.spec.options().depends_on;
+        let is_part_of_migration = self.selected.saved.is_awaited(&service.spec)
+            || depends_on.iter().any(|on| on.condition == Condition::Completed);
+        if old.is_some() && !self.backups.is_empty() && is_part_of_migration {
+            // What it has reached here says nothing of the restored data.
             service.spec.restarts = service.spec.restarts.wrapping_add(1);
         }
         plan.records.services.push(service);
         Ok(())
     }
 
-    /// A task that had ended stays so. A job that others wait for runs, as it does in a deployment.
-    fn keep_outcome(&self, plan: &mut Plan, saved: &ServiceSpec, id: ServiceId) {
-        let Some(code) = self.selected.saved.exit_codes.get(&saved.id).copied() else { return };
-        if saved.options().job && self.is_part_of_migration(saved) {
-            return;
+    /// A task that had ended stays so. A job that services wait for runs if the restored data may lack its work.
+    fn keep_outcomes(&self, plan: &mut Plan, ids: &BTreeMap<ServiceId, ServiceId>) {
+        let saved = &self.selected.saved;
+        let mut incomplete = Vec::from_iter(saved.service_specs());
+        incomplete.retain(|service| plan.report.stopped.contains(&service.name));
+        for service in saved.service_specs().filter(|own| !own.options().is_one_off_only()) {
+            let code = saved.exit_codes.get(&service.id).copied();
+            let owner = saved.service_owner(service);
+            let has_data = incomplete.iter().all(|other| saved.service_owner(other) != owner);
+            if saved.is_awaited(service) && !(code == Some(0) && has_data) {
+                plan.warnings.push(format!(
+                    "job {} will run again, because the backup may lack its work",
+                    service.name
+                ));
+            } else if let Some(code) = code {
+                plan.exit_codes.insert(ids[&service.id], code);
+                plan.never_ready.extend((code != 0).then(|| service.name.clone()));
+            }
         }
-        plan.exit_codes.insert(id, code);
-        if code != 0 {
-            plan.never_ready.insert(saved.name.clone());
-        }
-    }
-
-    /// Whether it waits for a job to complete, or is such a job.
-    fn is_part_of_migration(&self, service: &ServiceSpec) -> bool {
-        self.selected.saved.service_specs().any(|waiter| {
-            waiter.options().depends_on.iter().any(|on| {
-                on.condition == Condition::Completed
-                    && (waiter.name == service.name || on.service == *unit(service))
-            })
-        })
     }
 
     /// A member with older data must not become the leader, and overwrite the newest.

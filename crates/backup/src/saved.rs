@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use flocker_api::ReceiverKind;
 use flocker_base::{Name, ServiceId, VolumeId, WallTime};
 use flocker_gossip::model::{
-    BundleId, PlacementRules, ProjectSpec, RouteSpec, SecretName, ServiceSpec, UpdatePolicy,
-    VolumePolicy,
+    BundleId, Condition, PlacementRules, ProjectSpec, RouteSpec, SecretName, ServiceSpec,
+    UpdatePolicy, VolumePolicy,
 };
 use flocker_manifest::SecretValue;
 use flocker_manifest::route::rules::Rules;
@@ -161,6 +161,12 @@ impl Definitions {
             hasher.update(id.as_bytes()).update(&revision.to_le_bytes());
         }
         (!revisions.is_empty()).then(|| hasher.finalize().to_hex()[..16].to_owned())
+    }
+
+    /// Whether a service waits for this one to complete.
+    pub(crate) fn is_awaited(&self, job: &ServiceSpec) -> bool {
+        let mut all = self.service_specs().flat_map(|waiter| &waiter.options().depends_on);
+        all.any(|on| on.condition == Condition::Completed && on.service == *unit(job))
     }
 
     /// Whether these services ran when a volume was backed up, as far as the backup tells.

@@ -9,7 +9,7 @@ use flocker_model::{Condition, Dependency, RestartPolicy, ServiceSpec};
 use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 
-use super::{Phase, phase, policy, revision_in, takes_requests};
+use super::{Phase, phase, policy, progress, revision_in, takes_requests};
 use crate::annotations::TASK_RUN;
 use crate::startup::Startup;
 
@@ -61,10 +61,13 @@ pub fn started_on(view: &MapView, service: &ServiceSpec) -> Vec<StoreId> {
 
 /// The exit code with which a copy of this service is to stay down, so that it does not repeat its work.
 pub fn outcome(view: &MapView, service: &ServiceSpec) -> Option<i32> {
-    match phase(view, service) {
-        Phase::Exited(_) if service.options().is_one_off_only() => None,
-        Phase::Exited(code) => (code == 0 || is_task(view, service)).then_some(code),
-        _ => (!started_on(view, service).is_empty() && is_declared(view, service))
-            .then_some(INTERRUPTED),
-    }
+    let is_replaced = view.service(&service.id).is_some_and(|listed| listed.spec != *service);
+    let code = match phase(view, service) {
+        Phase::Exited(code) => code,
+        // The definition of a job that has been replaced is judged by the last run of any.
+        _ if is_replaced && service.options().job => progress(view, service.id).exited?.1,
+        _ if is_declared(view, service) && !started_on(view, service).is_empty() => INTERRUPTED,
+        _ => return None,
+    };
+    (!service.options().is_one_off_only() && (code == 0 || is_task(view, service))).then_some(code)
 }

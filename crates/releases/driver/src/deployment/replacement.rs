@@ -73,12 +73,8 @@ impl Restored {
     fn exits(&self, view: &MapView, wanted: &Definitions) -> Vec<Edit> {
         let record = |spec: &ServiceSpec| {
             let code = *self.exit_codes.get(&spec.id)?;
-            let revision = revision(spec);
-            let record = ServiceProgress {
-                started: Some(revision),
-                exited: Some((revision, code)),
-                ..ServiceProgress::new(spec.id)
-            };
+            let exited = Some((revision(spec), code));
+            let record = ServiceProgress { exited, ..ServiceProgress::new(spec.id) };
             let is_known = matches!(phase(view, spec), Phase::Exited(_));
             (!is_known).then(|| Edit::PutProgress(Box::new(record)))
         };

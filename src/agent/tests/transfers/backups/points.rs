@@ -10,7 +10,7 @@ use flocker_records::view::sites_of;
 
 use super::*;
 use crate::agent::wiring::testing::DUAL_STORAGE;
-use crate::api::{Destination, MoveRequest, NotifyRequest};
+use crate::api::{Destination, MoveRequest, NotifyRequest, ServiceRequest};
 
 mod choices;
 
@@ -296,36 +296,108 @@ async fn receivers_and_the_range_come_back_with_everything_but_not_in_a_drill() 
     assert_eq!(now.network_range.unwrap(), "100.72.0.0/14");
 }
 
-#[tokio::test]
-async fn the_earlier_migration_runs_again_before_its_application_starts() {
-    let cluster = unscheduled(&["test"; 2], SHOP).await;
-    let release = |tag| {
-        with(&format!(
-            "  migrate: {{image: 'app:{tag}', depends_on: [db]}}\n  \
+fn with_migration(tag: u8) -> String {
+    with(&format!(
+        "  migrate: {{image: 'app:{tag}', depends_on: [db]}}\n  \
          app: {{image: 'app:{tag}', depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
-        ))
-    };
-    let migrate = async || {
-        let (node, job) = cluster.running("migrate").await;
-        let others = cluster.instances("app").await.len();
-        node.engine.exit(job.service, 0);
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        others
-    };
-    cluster.up(&release(1)).await;
-    migrate().await;
+    ))
+}
+
+/// Ends the migration, and returns how many instances of the application ran beside it.
+async fn migrate(cluster: &TestCluster, code: i32) -> usize {
+    let (node, job) = cluster.running("migrate").await;
+    let others = cluster.instances("app").await.len();
+    node.engine.exit(job.service, code);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    others
+}
+
+const MIGRATION_RUNS: &str = "job migrate will run again";
+
+#[tokio::test]
+async fn a_restore_repeats_no_migration_that_its_data_has() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    cluster.up(&with_migration(1)).await;
+    migrate(&cluster, 0).await;
     back_up(&cluster, project()).await;
-    cluster.up(&release(2)).await;
-    migrate().await;
-    let asked = replace();
+    cluster.up(&with_migration(2)).await;
+    migrate(&cluster, 0).await;
     // The second time, the definitions are the same.
-    for _ in 0..2 {
-        let (done, others) = tokio::join!(restore(&cluster, &asked), migrate());
-        done.unwrap();
-        assert_eq!(others, 0);
-        assert_eq!(cluster.instances("app").await.len(), 1);
+    for is_removed in [false, false, true] {
+        if is_removed {
+            remove_project(&cluster).await;
+        }
+        assert!(!plan(&cluster).await.text.contains(MIGRATION_RUNS));
+        restore(&cluster, &replace()).await.unwrap();
+        cluster.until_state("migrate", ServiceState::Completed).await;
+        cluster.running("app").await;
         assert_eq!(cluster.nodes[0].service("app").engine.container().unwrap().image, "app:1");
     }
+}
+
+#[tokio::test]
+async fn the_dependant_of_a_restored_migration_waits_for_the_database() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    let node = &cluster.nodes[0];
+    let ask = async |request| node.api.service(request, mpsc::channel(1).0).await.unwrap();
+    cluster.up(&with_migration(1)).await;
+    migrate(&cluster, 0).await;
+    ask(ServiceRequest::Stop { service: name("db") }).await;
+    back_up(&cluster, project()).await;
+    remove_project(&cluster).await;
+    // It waits in vain for the services that need the database.
+    drop(restore(&cluster, &replace()).await);
+    cluster.until_state("migrate", ServiceState::Completed).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(cluster.instances("app").await.is_empty());
+    ask(ServiceRequest::Start { service: name("db") }).await;
+    cluster.running("app").await;
+}
+
+#[tokio::test]
+async fn a_restore_of_data_from_a_failed_migration_names_the_earlier_one_and_runs_it_first() {
+    let cluster = unscheduled(&["test"; 2], SHOP).await;
+    cluster.up(&with_migration(1)).await;
+    migrate(&cluster, 0).await;
+    cluster.up(&with_migration(2)).await;
+    migrate(&cluster, 1).await;
+    back_up(&cluster, project()).await;
+    assert!(plan(&cluster).await.text.contains(MIGRATION_RUNS));
+    let asked = replace();
+    let (done, others) = tokio::join!(restore(&cluster, &asked), migrate(&cluster, 0));
+    done.unwrap();
+    assert_eq!(others, 0);
+    assert_eq!(cluster.instances("app").await.len(), 1);
+}
+
+#[tokio::test]
+async fn definitions_that_are_newer_than_the_data_do_not_vouch_for_a_migration() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    cluster.up(&with_migration(1)).await;
+    migrate(&cluster, 0).await;
+    let cx = &cluster.nodes[0].cx;
+    let settings = flocker_backup::settings(cx).unwrap();
+    let volumes = point::covered(&cx.map_view()).remove(&name("test")).unwrap();
+    let uploads = point::take(cx, &settings, &name("test"), &volumes, "me").await.unwrap();
+    for (id, upload) in uploads {
+        Box::pin(job::upload_now(cx, id, upload, flocker_backup::unobserved())).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    Box::pin(job::run_now(cx, None, Job::Backup, flocker_backup::unobserved())).await.unwrap();
+    assert!(plan(&cluster).await.text.contains(MIGRATION_RUNS));
+}
+
+#[tokio::test]
+async fn a_restore_does_not_run_the_earlier_version_of_a_failed_task() {
+    let cluster = unscheduled(&["test"], SHOP).await;
+    for (tag, code) in [(1, 0), (2, 1)] {
+        cluster.up(&with(&format!("  migrate: {{image: 'app:{tag}', restart: 'no'}}"))).await;
+        migrate(&cluster, code).await;
+    }
+    back_up(&cluster, project()).await;
+    remove_project(&cluster).await;
+    restore(&cluster, &replace()).await.unwrap();
+    cluster.until_state("migrate", ServiceState::Failed).await;
 }
 
 #[tokio::test]
