@@ -29,7 +29,7 @@ use bollard::Docker as Client;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::query_parameters::{AttachContainerOptions, KillContainerOptions};
-use flocker_model::{HealthCheck, RestartPolicy};
+use flocker_model::{ContainerSpec, HealthCheck, RestartPolicy};
 use flocker_network::kernel::Namespace;
 use futures_util::{Stream, StreamExt as _};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -62,7 +62,7 @@ const MAX_BYTES: u32 = 16 << 20;
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// Docker has so long to say how a container ended.
 pub(super) const CODE_LIMIT: Duration = Duration::from_secs(5);
-/// The limit if the code decides whether the container runs again: a slow Docker must not repeat a job.
+/// The limit if the code is the container's result: a slow Docker must not fail or repeat a task.
 const FINAL_CODE_LIMIT: Duration = Duration::from_secs(100);
 /// Time between two tries to hear a container's output again.
 const HEAR_AGAIN: Duration = Duration::from_secs(1);
@@ -189,10 +189,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             }
         }
         drop(control);
-        let limit = match order.container.spec.options.restart {
-            RestartPolicy::Never | RestartPolicy::OnFailure(_) => FINAL_CODE_LIMIT,
-            RestartPolicy::Always | RestartPolicy::Unset => CODE_LIMIT,
-        };
+        let limit = code_limit(&order.container.spec);
         let naming =
             Box::pin(naming::keep(attended.client.clone(), &order, attended.created.id.clone()));
         let code = tokio::select! {
@@ -208,6 +205,16 @@ pub fn run() -> anyhow::Result<ExitCode> {
         }
         Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
     })
+}
+
+/// How long Docker has to report the exit code. A server is restarted whatever its code, so it must not wait long.
+fn code_limit(container: &ContainerSpec) -> Duration {
+    let may_be_task = container.options.listen_within.is_some() || container.port == Some(0);
+    match container.options.restart {
+        RestartPolicy::Never | RestartPolicy::OnFailure(_) => FINAL_CODE_LIMIT,
+        RestartPolicy::Unset if may_be_task => FINAL_CODE_LIMIT,
+        RestartPolicy::Always | RestartPolicy::Unset => CODE_LIMIT,
+    }
 }
 
 /// The agent's path to the router ends with the agent, and the container may start again after that.
@@ -452,6 +459,20 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn without_a_policy_only_a_known_server_has_the_short_limit_for_its_exit_code() {
+        for (port, listen_within, expected) in [
+            (None, Some(0), FINAL_CODE_LIMIT),
+            (Some(0), None, FINAL_CODE_LIMIT),
+            (Some(80), None, CODE_LIMIT),
+        ] {
+            let mut container = ContainerSpec { port, ..ContainerSpec::default() };
+            container.options.restart = RestartPolicy::Unset;
+            container.options.listen_within = listen_within;
+            assert_eq!(code_limit(&container), expected, "{port:?}");
+        }
+    }
 
     /// A running container whose output has ended.
     fn detached(socket: &Path) -> (Shim, std::process::Child) {
