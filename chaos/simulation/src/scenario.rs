@@ -89,7 +89,7 @@ async fn run_cluster(plan: &Plan, selected: Option<&[usize]>) -> Result<(), Stri
     }
     end(plan, &status).await;
     // Without the shop, the nodes of the last fault stay down.
-    if matches!(plan.ending, Ending::PowerLoss) && plan.projects.contains(&SHOP) && chance(0.25) {
+    if matches!(plan.ending, Ending::PowerLoss) && plan.projects.contains(&SHOP) {
         tasks::probe().await;
     }
     Ok(())
