@@ -144,15 +144,19 @@ async fn record_interruption(cx: &Context, service: &ServiceSpec, node: StoreId)
     is_recorded
 }
 
-/// Precedes the orderly stop of an instance, so that a task starts again if its command wants that. The agent's
-/// shutdown is no such command, unless the node has been drained, as it is in an upgrade.
+/// Precedes the orderly stop of an instance, so that a task starts again if its command wants that. A node with a fault
+/// gives up its volumes without a command. So does an agent that shuts down, unless it is drained, as in an upgrade.
 pub async fn release(cx: &Context, instance: ServiceId) {
     let owner = |launch: Launch| launch.one_of.map_or(instance, |one_of| one_of.service);
     let Some(service) = cx.engine.launch_of(instance).map(owner) else { return };
     let is_asked = !cx.shutting_down.load(Relaxed)
         || availability(&cx.map_view(), cx.me) >= Availability::Drained;
     // With two instances, the mark is the successor's.
-    if is_asked && is_marked_here(cx, service) && count_here(cx, service).await == 1 {
+    if is_asked
+        && cx.health.fault().is_none()
+        && is_marked_here(cx, service)
+        && count_here(cx, service).await == 1
+    {
         forget(cx, service).await;
     }
 }

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flocker_agent::volume::rewinds::note_replacement;
+use flocker_gossip::map::Edit;
+use flocker_gossip::model::ServiceProgress;
+use flocker_moves::migration::evacuate;
 use flocker_protocol::upgrade::Question;
-use flocker_records::annotations::{REWIND, STARTUP};
-use flocker_records::lifecycle::Phase;
+use flocker_records::annotations::{REWIND, STARTUP, TASK_RUN};
 use flocker_records::lifecycle::tasks::{INTERRUPTED, is_task, started_on};
+use flocker_records::lifecycle::{Phase, revision};
 use flocker_records::startup::Startup;
 use flocker_releases_core::upgrade::effects;
 use tokio::sync::mpsc;
@@ -163,6 +166,85 @@ async fn a_command_starts_the_task_that_it_has_stopped_but_moves_none_that_says_
     until_replaced(&cluster, "unset", &before).await;
     ask(host, ServiceRequest::Start { service: name("never") }).await;
     assert_eq!(cluster.running("never").await.0.cx.me, other.cx.me);
+}
+
+/// A server and a task on one volume.
+async fn start_beside_database(size: u8) -> TestCluster {
+    let database = format!("services:\n  db: {{{DATA} image: db, expose: [1]}}\n");
+    start(size, &file(&POLICIES[..1], DATA).replace("services:\n", &database)).await
+}
+
+async fn assert_stays_interrupted(cluster: &TestCluster) {
+    sleep(QUIET).await;
+    let (node, _) = cluster.running("db").await;
+    assert_eq!(node.cx.phase(&node.service("unset")), Phase::Exited(INTERRUPTED));
+    assert!(cluster.instances("unset").await.is_empty());
+}
+
+#[tokio::test]
+async fn a_node_that_steps_down_by_itself_repeats_no_task() {
+    let cluster = start_beside_database(3).await;
+    let (host, _) = cluster.running("db").await;
+    cluster.stop_task("clock");
+    host.cx.health.set_clock(Some("its clock is fast".to_owned()));
+    Box::pin(evacuate::move_all_away(&host.cx.moves)).await;
+    assert_stays_interrupted(&cluster).await;
+    assert_ne!(cluster.running("db").await.0.cx.me, host.cx.me);
+}
+
+#[tokio::test]
+async fn a_move_that_is_undone_does_not_start_a_task_a_third_time() {
+    let cluster = start_beside_database(2).await;
+    let (host, target) = host_and_other(&cluster, "db").await;
+    let [db, task] = ["db", "unset"].map(|service| target.service(service).id);
+    target.engine.set_starting(true);
+    let crash_database = async {
+        eventually("the task starts", async || target.engine.is_running(task).then_some(())).await;
+        loop {
+            if target.engine.is_running(db) {
+                target.engine.crash(db);
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let request =
+        MoveRequest { service: name("db"), to: Destination::Node(target.cx.name.clone()) };
+    tokio::select! {
+        moved = cluster.nodes[host].api.move_service(request, mpsc::channel(64).0) => {
+            let error = moved.map(drop).unwrap_err();
+            assert!(error.message.contains("failed to start"), "{error}");
+        }
+        () = crash_database => {}
+    }
+    assert_stays_interrupted(&cluster).await;
+}
+
+#[tokio::test]
+async fn another_node_gets_time_to_record_the_exit_of_its_task() {
+    for is_recorded in [true, false] {
+        let cluster = start(2, &file(&POLICIES[..1], "")).await;
+        let (node, instance) = cluster.running("unset").await;
+        let (_, other) = host_and_other(&cluster, "unset").await;
+        let task = node.service("unset");
+        // As if the task had just ended on the other node, and were due on this one.
+        let marks = [
+            TASK_RUN.remove(&(task.id, node.cx.me)),
+            TASK_RUN.set(&(task.id, other.cx.me), &revision(&task)),
+        ];
+        node.cx.map.edit_annotated(&[], &marks).unwrap();
+        node.engine.kill(instance.service).await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(node.cx.phase(&task), Phase::Active);
+        if is_recorded {
+            let exited = Some((revision(&task), 0));
+            let record = ServiceProgress { exited, ..ServiceProgress::new(task.id) };
+            other.cx.map.edit_annotated(&[Edit::PutProgress(Box::new(record))], &[]).unwrap();
+        }
+        sleep(QUIET).await;
+        let code = if is_recorded { 0 } else { INTERRUPTED };
+        assert_eq!(node.cx.phase(&task), Phase::Exited(code));
+        assert!(cluster.instances("unset").await.is_empty());
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flocker_agent::context::Context;
-use flocker_agent::service::tasks;
 use flocker_agent::state::events::About;
 use flocker_agent::state::gate::{Permit, Unconditional};
 use flocker_agent::volume::eligibility::check_can_lead;
@@ -108,7 +107,6 @@ async fn give_back(
     let permit = Permit::always(Unconditional::MoveBack);
     for id in services::stop_order(cx, volume).concat() {
         cx.services.readiness.forget(id);
-        tasks::release(cx, id).await;
         match cx.engine.stop(id, services::grace(cx, id), &permit).await {
             Ok(_) | Err(EngineError::NotHere { .. }) => {}
             Err(error) => return Err(ApiError::internal(error.to_string())),
