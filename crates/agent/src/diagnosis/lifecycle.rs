@@ -13,6 +13,7 @@ use flocker_records::{docker_stops, local_data, updates};
 
 use crate::context::Context;
 use crate::context::placement::{hosts, needs_of};
+use crate::service::tasks::unreachable_node;
 
 /// A service as it is expected to run now: not at all if it waits or has exited, and on each node that can run it if
 /// it is global.
@@ -103,7 +104,7 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
             || (shown.state == ServiceState::Unknown && fallback(&view, spec).is_none());
         examine_docker_stops(cx, spec, shown, found);
         match cx.phase(spec) {
-            Phase::Active => {}
+            Phase::Active => examine_unreachable_task(cx, spec, shown, found),
             Phase::Stopped => shown.state = ServiceState::Stopped,
             Phase::Exited(0) => {
                 shown.state = ServiceState::Completed;
@@ -137,6 +138,27 @@ pub(super) fn examine(cx: &Context, status: &mut Status, found: &mut Vec<Finding
             }
         }
     }
+}
+
+/// No node replaces a task whose own is unreachable, so status must not say that it has stopped.
+fn examine_unreachable_task(
+    cx: &Context,
+    service: &ServiceSpec,
+    shown: &mut ServiceStatus,
+    found: &mut Vec<Finding>,
+) {
+    let is_missing = shown.state == ServiceState::Stopped;
+    let Some(node) = is_missing.then(|| unreachable_node(cx, service)).flatten() else { return };
+    shown.state = ServiceState::Unknown;
+    let name = &service.name;
+    let text = format!(
+        "service {name} may still be running on {}, which is unreachable; \
+         it has no restart policy, so no other node starts it",
+        cx.name_of(node)
+    );
+    let id = Kind::ServiceDown.of_service(name);
+    found.retain(|other| other.id != id);
+    found.push(Finding::critical(id, text).command(format!("flocker service restart {name}")));
 }
 
 fn examine_docker_stops(

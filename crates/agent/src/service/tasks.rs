@@ -102,25 +102,35 @@ pub(crate) async fn after_start(cx: &Context, service: &ServiceSpec, started: Op
     }
 }
 
-/// Whether a task without a volume may still be running on another node. Status says so if that node is unreachable.
-pub(crate) fn may_run_elsewhere(cx: &Context, service: &ServiceSpec) -> bool {
+/// The other nodes on which a task without a volume has begun.
+fn other_nodes(cx: &Context, service: &ServiceSpec) -> Vec<StoreId> {
     let view = cx.map_view();
     let mut others = started_on(&view, service);
     others.retain(|node| *node != cx.me && view.node(node).is_some_and(|it| !it.spec.removed));
-    if others.is_empty() || service.volume.is_some() || !is_task(&view, service) {
-        return false;
-    }
-    if let Some(node) = others.iter().find(|node| !cx.is_live(**node)) {
+    others.retain(|_| service.volume.is_none() && is_task(&view, service));
+    others
+}
+
+/// One of those that is unreachable, so that nobody knows whether the task is running.
+pub(crate) fn unreachable_node(cx: &Context, service: &ServiceSpec) -> Option<StoreId> {
+    other_nodes(cx, service).into_iter().find(|node| !cx.is_live(*node))
+}
+
+/// Whether a task without a volume may still be running on another node.
+pub(crate) fn may_run_elsewhere(cx: &Context, service: &ServiceSpec) -> bool {
+    if let Some(node) = unreachable_node(cx, service) {
         let why = format!(
             "it has no restart policy, and may still be running on {}, which is unreachable; \
              to run it again: flocker service restart {}",
-            cx.name_of(*node),
+            cx.name_of(node),
             service.name
         );
         cx.events.failed(cx.clock.wall(), &cx.name, service, &why);
         return true;
     }
-    stateless::nodes_of(cx, service.id).iter().any(|node| others.contains(node))
+    let others = other_nodes(cx, service);
+    !others.is_empty()
+        && stateless::nodes_of(cx, service.id).iter().any(|node| others.contains(node))
 }
 
 /// Returns whether the map has the record.

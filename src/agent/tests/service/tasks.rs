@@ -138,10 +138,14 @@ async fn a_failover_repeats_no_task_and_brings_back_servers_and_workers() {
 async fn a_task_on_an_unreachable_node_is_neither_replaced_nor_ended() {
     let cluster = start(3, &file(&POLICIES[..1], "")).await;
     let before = processes(&cluster, "unset").await;
-    let (host, _) = host_and_other(&cluster, "unset").await;
+    let (host, other) = host_and_other(&cluster, "unset").await;
     cluster.isolate(host).await;
     sleep(QUIET * 2).await;
     assert_eq!(processes(&cluster, "unset").await, before);
+    let status = other.api.status().await.unwrap();
+    assert_eq!(status.services[0].state, ServiceState::Unknown);
+    let says = |text| status.attention.iter().any(|problem| problem.text.contains(text));
+    assert!(says("unset may still be running") && !says("is not running"), "{status:#?}");
     cluster.heal().await;
     sleep(QUIET).await;
     assert_eq!(processes(&cluster, "unset").await, before);
