@@ -86,7 +86,7 @@ pub async fn run(
     if plan.report().release != report.release {
         return Err(ApiError::new(ErrorCode::Busy, "the project has just got another release"));
     }
-    let never_ready = plan.never_ready().clone();
+    let unawaited = plan.unawaited(&cx.map_view());
     report.containers = Box::pin(plan.containers(cx)).await;
     if request.data {
         // Its snapshots may have been removed during the wait.
@@ -109,7 +109,7 @@ pub async fn run(
     op.end_or_stand(result).await?;
     let ready = async {
         let left = awaited.until_applied(cx, READY_TIMEOUT, progress).await?;
-        let services = startable_without(&cx.map_view(), project, &never_ready);
+        let services = startable_without(&cx.map_view(), project, &unawaited);
         let within = left + crate::rollout::longest_monitor(&cx.map_view(), &services);
         awaited.until_ready(cx, &services, within, progress).await
     };

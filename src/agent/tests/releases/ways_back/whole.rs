@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use flocker_plan::model::Decode as _;
 use flocker_protocol::releases::Rollback;
+use flocker_records::lifecycle::Phase;
 use flocker_records::trials;
 use flocker_releases::services::mark_stopped;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{deploy, file, release, roll_back, start, to, version};
+use super::{deploy, end_job, file, release, roll_back, start, take_point, to, version};
 use crate::agent::wiring::testing::{DUAL_STORAGE, TestCluster, eventually, name};
-use crate::api::{DownRequest, Operations as _};
+use crate::api::{DownRequest, Operations as _, ServiceState};
 use crate::engine::fake::{NEVER_READY, NO_SUCH_PROGRAM};
 
 const ALL: [&str; 2] = ["db:data", "web:"];
@@ -38,6 +39,24 @@ async fn after_deployments_to_stopped_services_a_rollback_gives_one_release() {
         let done = roll_back(&cluster.nodes[0], Rollback { data, ..to(None) }).await.unwrap();
         assert_eq!([version(&cluster, "db"), version(&cluster, "web")], ["2", "2"]);
         assert!(done.release == 2 && !done.text().contains("parts"), "{done:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_of_data_repeats_no_task_that_has_ended() {
+    for (code, state) in [(0, ServiceState::Completed), (1, ServiceState::Failed)] {
+        let cluster = TestCluster::with_containers(1).await;
+        let node = &cluster.nodes[0];
+        let mut first = file("1", &ALL);
+        first["services"]["import"] = json!({"image": "app", "command": ["import"]});
+        release(&cluster, &first).await;
+        cluster.settle().await;
+        end_job(&cluster, "import", code).await;
+        cluster.until_state("import", state).await;
+        take_point(&cluster, "imported").await.unwrap();
+        let done = roll_back(node, to(Some("imported"))).await.unwrap();
+        assert!(done.containers.iter().all(|own| own.service != name("import")), "{done:?}");
+        assert_eq!(node.cx.phase(&node.service("import")), Phase::Exited(code));
     }
 }
 

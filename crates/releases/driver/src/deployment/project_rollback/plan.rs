@@ -9,6 +9,7 @@ use flocker_gossip::model::ServiceSpec;
 use flocker_plan::deploy::project::{check_unlinked, unit};
 use flocker_plan::model::Decode as _;
 use flocker_protocol::releases::{Rollback, RolledBack};
+use flocker_records::lifecycle::{Phase, phase, tasks};
 use flocker_records::{groups, isolation};
 use flocker_releases_core::definitions::{Definitions, Service, owns};
 use flocker_releases_core::ran::Ran;
@@ -102,8 +103,12 @@ impl Plan {
     }
 
     /// The services whose readiness says nothing about the rollback.
-    pub(super) const fn never_ready(&self) -> &BTreeSet<Name> {
-        &self.ran.never_ready
+    pub(super) fn unawaited(&self, view: &MapView) -> BTreeSet<Name> {
+        let stays_failed = |spec: &&ServiceSpec| {
+            self.point.is_some() && matches!(phase(view, spec), Phase::Exited(code) if code != 0)
+        };
+        let failed = self.draft.wanted.specs().filter(stays_failed).map(|spec| &spec.name);
+        failed.chain(&self.ran.never_ready).cloned().collect()
     }
 
     pub(super) fn report(&self) -> RolledBack {
@@ -318,8 +323,8 @@ fn fit_services(
         if has_new_data {
             spec.stopped &= !was_running(view, project, &name);
             // As in a deployment, jobs run again and services wait for their dependencies.
-            spec.restarts =
-                spec.restarts.wrapping_add(u32::from(!spec.options().is_one_off_only()));
+            let is_renewed = !spec.options().is_one_off_only() && !is_ended_task(view, &name);
+            spec.restarts = spec.restarts.wrapping_add(u32::from(is_renewed));
         }
     }
     let others = view.projects().filter(|other| other.name != *project);
@@ -335,6 +340,12 @@ fn fit_services(
     isolation::carry_over(view, project, specs, wanted.history.as_mut());
     wanted.complete(view);
     Ok(())
+}
+
+/// Whether it has ended, and is no job. It runs again only if its definition changes.
+fn is_ended_task(view: &MapView, name: &Name) -> bool {
+    let task = view.service_named(name).filter(|listed| !listed.spec.options().job);
+    task.is_some_and(|listed| tasks::outcome(view, &listed.spec).is_some())
 }
 
 fn has_members(view: &MapView, service: &ServiceSpec) -> bool {
