@@ -1,4 +1,4 @@
-"""Real applications with their clients. Their Compose files have no health check and no key of Flocker's."""
+"""Real applications with their clients. Their Compose files have no key of Flocker's, and only one has a health check."""
 
 import base64
 import json
@@ -17,6 +17,7 @@ ADDRESS = "10.77.0.1"
 USER, PASSWORD = "anna", "a-long-password"
 CLIENT_SECONDS = 60
 LOGIN = "a login"
+IDEMPOTENT_METHODS = ("GET", "HEAD", "OPTIONS", "PUT", "DELETE")
 
 
 class Application(ABC):
@@ -48,12 +49,13 @@ class Application(ABC):
         return run(*words, text=text, codes=codes, timeout=CLIENT_SECONDS)
 
     def received(self, log: str) -> Counter[str]:
-        """The requests in the output of all its instances. One that got 503 counts only if no client has sent it."""
+        """The requests in the output of all its instances. A 503 is left out if a client's request may be repeated after it."""
         found: Counter[str] = Counter()
         for match in re.finditer(self.access_log[1], re.sub(r"\x1b\[[\d;]*m", "", log)):
             entry = match.groupdict()
             request = f"{entry['method']} {entry['path']}" if entry else LOGIN
-            if entry.get("status") != "503" or request not in self.sent:
+            may_repeat = entry.get("status") == "503" and entry["method"] in IDEMPOTENT_METHODS and request in self.sent
+            if not may_repeat:
                 found[request] += 1
         return found
 
@@ -172,6 +174,7 @@ class Prometheus(Application):
         "scrape_configs: [{job_name: own, scrape_interval: 1s, static_configs: [{targets: ['localhost:9090']}]}]"
     }
     access_log = ("prometheus", r'"method":"(?P<method>\w+)","path":"(?P<path>[^"]+)"')
+    called_paths: ClassVar = {"/api/v1/query", "/metrics"}
 
     def received(self, log: str) -> Counter[str]:
         """It logs only queries, and to a file. Its last instance has counted all other requests."""
@@ -179,11 +182,14 @@ class Prometheus(Application):
         metrics = run(*inside, "wget", "-qO-", "http://127.0.0.1:9090/metrics")
         handlers = re.findall(r'^prometheus_http_requests_total\{.*handler="(.*)"\} [1-9]', metrics, re.MULTILINE)
         require("/api/v1/query" in handlers, f"it has counted no query: {handlers}")
-        others = Counter(handler for handler in handlers if handler not in {"/api/v1/query", "/metrics"})
+        others = Counter(handler for handler in handlers if handler not in self.called_paths)
         return super().received(run(*inside, "cat", "/prometheus/queries.log")) + others
 
+    def query(self, form: str) -> Any:
+        return self.request(9090, f"/api/v1/query?{form}")
+
     def samples(self) -> list[str]:
-        series = self.request(9090, "/api/v1/query", urllib.parse.urlencode({"query": "up[1h]"}).encode())["data"]["result"]
+        series = self.query(urllib.parse.urlencode({"query": "up[1h]"}))["data"]["result"]
         require(series, "it has no samples")
         return [str(at) for at, _ in series[0]["values"]]
 
@@ -192,6 +198,17 @@ class Prometheus(Application):
 
     def stored(self) -> set[str]:
         return set(self.samples())
+
+
+class PrometheusByPost(Prometheus):
+    """Its client asks as Grafana does. No POST is sent again after a 503, so it has the health check of docs/MOVES.md."""
+
+    check: ClassVar = {"test": ["CMD", "wget", "-q", "--spider", "http://127.0.0.1:9090/-/ready"]}
+    services: ClassVar = {"prometheus": Prometheus.services["prometheus"] | {"healthcheck": check}}
+    called_paths: ClassVar = Prometheus.called_paths | {"/-/ready"}
+
+    def query(self, form: str) -> Any:
+        return self.request(9090, "/api/v1/query", form.encode())
 
 
 class Mosquitto(Application):
@@ -307,4 +324,4 @@ class Meilisearch(Application):
         return {str(document["id"]) for document in self.request(7700, "/indexes/notes/documents?limit=100000")["results"]}
 
 
-APPLICATIONS: dict[str, type[Application]] = {kind.__name__.lower(): kind for kind in Application.__subclasses__()}
+APPLICATIONS: dict[str, type[Application]] = {kind.__name__.lower(): kind for kind in Application.__subclasses__()} | {"prometheus-post": PrometheusByPost}
