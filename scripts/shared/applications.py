@@ -313,7 +313,7 @@ class Meilisearch(Application):
 
     # `init` stands for the one in its official image.
     services: ClassVar = {"meilisearch": {"image": "meilisearch:debian", "init": True, "ports": ["7700:7700"], "volumes": ["data:/meili_data"]}}
-    access_log = ("meilisearch", r"method=(?P<method>\w+) .* route=(?P<path>\S+) .* status_code=(?P<status>\d+).*: close")
+    access_log = ("meilisearch", r'"(?P<method>\w+) (?P<path>[^ ?]+)\S* HTTP/1\.\d" (?P<status>\d+)')
 
     def write(self, number: int) -> str:
         self.request(7700, "/indexes/notes/documents", [{"id": number}])
