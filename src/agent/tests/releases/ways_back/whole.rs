@@ -106,7 +106,7 @@ async fn a_rollback_says_that_it_has_parts_of_another_release() {
     release(&cluster, &broken).await;
     eventually("it is rolled back", async || (version(&cluster, "db") == "1").then_some(())).await;
     cluster.settle().await;
-    super::take_point(&cluster, "mixed").await.unwrap();
+    take_point(&cluster, "mixed").await.unwrap();
     deploy(&cluster, "3", &ALL).await;
     let text = roll_back(&cluster.nodes[0], to(Some("mixed"))).await.unwrap().text();
     assert!(text.contains("to release 2 (as it ran, with parts of release 1)"), "{text}");
