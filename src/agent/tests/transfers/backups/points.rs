@@ -390,9 +390,11 @@ async fn definitions_that_are_newer_than_the_data_do_not_vouch_for_a_migration()
 #[tokio::test]
 async fn a_restore_does_not_run_the_earlier_version_of_a_failed_task() {
     let cluster = unscheduled(&["test"], SHOP).await;
-    for (tag, code) in [(1, 0), (2, 1)] {
+    for (tag, code, state) in [(1, 0, ServiceState::Completed), (2, 1, ServiceState::Failed)] {
         cluster.up(&with(&format!("  migrate: {{image: 'app:{tag}', restart: 'no'}}"))).await;
-        migrate(&cluster, code).await;
+        let (node, task) = cluster.running("migrate").await;
+        node.engine.exit(task.service, code);
+        cluster.until_state("migrate", state).await;
     }
     back_up(&cluster, project()).await;
     remove_project(&cluster).await;
