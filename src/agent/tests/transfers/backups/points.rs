@@ -391,7 +391,8 @@ async fn definitions_that_are_newer_than_the_data_do_not_vouch_for_a_migration()
 async fn a_restore_does_not_run_the_earlier_version_of_a_failed_task() {
     let cluster = unscheduled(&["test"], SHOP).await;
     for (tag, code, state) in [(1, 0, ServiceState::Completed), (2, 1, ServiceState::Failed)] {
-        cluster.up(&with(&format!("  migrate: {{image: 'app:{tag}', restart: 'no'}}"))).await;
+        let job = format!("  migrate: {{image: 'app:{tag}', deploy: {{mode: replicated-job}}}}");
+        cluster.up(&with(&job)).await;
         let (node, task) = cluster.running("migrate").await;
         node.engine.exit(task.service, code);
         cluster.until_state("migrate", state).await;
