@@ -58,6 +58,7 @@ equal "three writers followed one another" 3 "$(uniq "$server/data/log" | wc -l)
 equal "nothing was written below the mount point" "" "$(ls "$nas")"
 exec 7>&-
 setup flocker down --yes
+rm compose.yaml
 
 setup docker run -d --pull never --network host busybox:debian httpd -f -p 7445
 cat >shares.yaml <<'END'
@@ -81,7 +82,6 @@ check "status names a server that is down" soon 20 says 'file server 10.77.0.1 i
 docker volume ls -q | xargs docker volume inspect --format '{{.Options.type}} {{.Options.device}} {{.Options.o}}' >options
 check "Docker has the CIFS options" grep -x 'cifs //10.77.0.1/a port=7445,username=ann,password=hunter2' options
 check "Docker has the NFS options" grep -x 'nfs :/a addr=10.77.0.1,port=7445,nfsvers=4,soft' options
-rm compose.yaml
 { flocker status; flocker events; setup flocker service show smb; } >>said
 refute "no output has the password" grep hunter2 said
 refute "no container runs without its share" runs_on 1 'smb\|nfs\|down'
