@@ -80,6 +80,8 @@ upgrade_from() {
   [ "$1" != 0.1.0 ] || return 0
   scripts/checks/network-upgrade "$old/$native_binary" "$FLOCKER_BIN"
   scripts/checks/upgrade "$old/$native_binary" "$FLOCKER_BIN" broken interrupted
+  # Only a run without interruptions compares the containers that it names with Docker's events.
+  [[ $1 == 0.[23].0 ]] || scripts/checks/upgrade "$old/$native_binary" "$FLOCKER_BIN"
   # The check expects the changes since 0.5.0.
   [ "$1" != 0.5.0 ] || scripts/checks/upgrade-effects "$old/$native_binary" "$FLOCKER_BIN"
   # The check uses commands that came with 0.3.0.

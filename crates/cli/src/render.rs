@@ -3,7 +3,7 @@
 //! What is not known is `?`. Text from elsewhere never reaches a terminal with control characters
 //! in it.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use flocker_api::{
     ChangeKind, ChangedRecord, ContainerChange, DeployReply, EventList, Forecast, MoveReport,
@@ -72,7 +72,7 @@ pub fn changes(reply: &DeployReply) -> String {
 
 /// The containers that an operation stops, starts and restarts: a line for each service, action and node.
 #[must_use]
-pub fn containers(changes: &[ContainerChange]) -> String {
+pub fn containers<N: Display + Ord>(changes: &[ContainerChange<N>]) -> String {
     let mut lines = Vec::new();
     for ContainerChange { service, node, stops, starts } in changes {
         let restarts = *stops.min(starts);

@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 /// A restart is a stop and a start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ContainerChange {
+pub struct ContainerChange<N = Name> {
     /// The service.
     pub service: Name,
     /// The node.
-    pub node: Name,
+    pub node: N,
     /// How many containers are stopped.
     pub stops: u16,
     /// How many containers are started.
     pub starts: u16,
 }
 
-impl ContainerChange {
+impl<N: Clone + Ord> ContainerChange<N> {
     /// One entry for each service and node at which anything happens, ordered by their names.
     #[must_use]
     pub fn sum(changes: impl IntoIterator<Item = Self>) -> Vec<Self> {

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_api::{
-    ApiError, Availability, ContainerChange, ErrorCode, MarkRequest, PlacementReport,
-    PlacementRequest, Schema,
+    ApiError, Availability, ErrorCode, MarkRequest, PlacementReport, PlacementRequest, Schema,
 };
 use flocker_base::clock::millis;
 use flocker_base::{Clock as _, Name, SystemClock};
@@ -19,6 +18,7 @@ mod containers;
 pub(crate) mod effects;
 mod health;
 mod machine;
+mod observation;
 mod own_files;
 mod plan;
 mod record;
@@ -32,8 +32,10 @@ use crate::remote::target::Target;
 use crate::remote::{self, Host};
 use crate::render::values::clean;
 use actions::Action;
+use containers::Change;
 use health::Requirement;
 use machine::Journal;
+use observation::Watch;
 use plan::{Fleet, Pending};
 
 /// Time for a drain, for an agent's start and for the cluster to recover, each.
@@ -55,9 +57,9 @@ struct Upgraded {
     /// The changes that need action in this cluster, if they were looked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     actions: Option<Vec<Action>>,
-    /// The containers that the upgrade stops or starts, as planned at its beginning.
+    /// The containers that the upgrade has stopped or started or, in a dry run, would.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    containers: Vec<ContainerChange>,
+    containers: Vec<Change>,
 }
 
 impl Schema for Upgraded {
@@ -114,7 +116,7 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
         }
         _ => Requirement::Healthy,
     };
-    let rollout = Rollout { context, args, fleet: &fleet, requirement };
+    let rollout = Rollout { context, args, fleet: &fleet, requirement, watch: None };
     let actions = Box::pin(rollout.report_actions(&pending, &files)).await;
     rollout.preflight(&pending).await?;
     let containers = Box::pin(containers::find(&pending)).await;
@@ -139,14 +141,11 @@ async fn upgrade(context: &Context, args: &Upgrade) -> Result<Upgraded, ApiError
         }
         // An earlier run may have gone on until the claim.
         let fleet = Fleet::inspect(&logins, Some(fleet.cluster), &id).await?;
-        let (pending, rollout) = (fleet.pending(args).await?, Rollout { fleet: &fleet, ..rollout });
-        for next in &pending {
-            Box::pin(rollout.upgrade_with_record(next)).await.map_err(|error| ApiError {
-                message: format!("the upgrade stopped at {}: {}", next.node.name, error.message),
-                hint: if error.hint.is_empty() { RESUME.to_owned() } else { error.hint },
-                ..error
-            })?;
-        }
+        let pending = fleet.pending(args).await?;
+        let watch = Box::pin(Watch::begin(&fleet)).await;
+        let rollout = Rollout { fleet: &fleet, watch: watch.as_ref(), ..rollout };
+        rollout.upgrade_each(&pending).await?;
+        let containers = watch.as_ref().map_or(containers, Watch::changes);
         Ok(Upgraded { nodes: names(&pending), dry_run: false, actions, containers })
     };
     unless_interrupted(Box::pin(work), RESUME).await
@@ -158,6 +157,8 @@ struct Rollout<'a> {
     fleet: &'a Fleet,
     /// What must hold between two nodes.
     requirement: Requirement,
+    /// `None` until the work begins, and if the containers cannot be watched.
+    watch: Option<&'a Watch>,
 }
 
 impl Rollout<'_> {
@@ -214,10 +215,31 @@ impl Rollout<'_> {
             .hint("add --allow-downtime to stop these services while the agent restarts"))
     }
 
+    async fn upgrade_each(&self, pending: &[Pending<'_>]) -> Result<(), ApiError> {
+        if let Some(first) = pending.first().filter(|_| self.watch.is_none()) {
+            self.say(
+                first,
+                "a node does not list its containers, so the result names the planned ones",
+            );
+        }
+        for next in &pending {
+            Box::pin(self.upgrade_with_record(next)).await.map_err(|error| ApiError {
+                message: format!("the upgrade stopped at {}: {}", next.node.name, error.message),
+                hint: if error.hint.is_empty() { RESUME.to_owned() } else { error.hint },
+                ..error
+            })?;
+        }
+        Ok(())
+    }
+
     async fn upgrade_with_record(&self, next: &Pending<'_>) -> Result<(), ApiError> {
         let client =
             self.fleet.observer(Some(next.machine)).unwrap_or_else(|| next.machine.client());
-        record::during(&client, &next.node.name, Box::pin(self.upgrade(next))).await
+        let work = Box::pin(record::during(&client, &next.node.name, Box::pin(self.upgrade(next))));
+        match self.watch {
+            Some(watch) => Box::pin(watch.during(&client, work)).await,
+            None => work.await,
+        }
     }
 
     async fn upgrade(&self, next: &Pending<'_>) -> Result<(), ApiError> {
@@ -301,7 +323,11 @@ impl Rollout<'_> {
         require_same_agent().await?;
         if before < Availability::Drained {
             self.say(next, "undraining");
-            self.mark(next, before, false).await?;
+            let earlier = self.watch.map(Watch::seen).unwrap_or_default();
+            let report = self.mark(next, before, false).await?;
+            if let Some(watch) = self.watch {
+                watch.announce(earlier, report.containers);
+            }
         }
         self.wait(next, &self.requirement, STABLE_POLLS, self.limit()).await?;
         require_same_agent().await?;
