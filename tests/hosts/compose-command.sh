@@ -16,7 +16,7 @@ services:
     <<: *common
     volumes: ['data:/data', './conf:/conf:ro']
     deploy: {placement: {constraints: [node.hostname == host-2]}}
-  web_app: {<<: *common, depends_on: [db], deploy: {replicas: 2}}
+  web_app: {<<: *common, restart: always, depends_on: [db], deploy: {replicas: 2}}
   test: {image: 'busybox:debian', command: [sh, -c, 'echo tested; exit 5'], profiles: [extra]}
   broken: {image: 'busybox:debian', command: [/absent], profiles: [extra]}
 volumes: {data: }

@@ -25,6 +25,7 @@ services:
     image: busybox:debian
     command: [sleep, '1000']
     stop_grace_period: 1s
+    restart: always
     scale: 2
     extra_hosts: ['host.docker.internal:host-gateway']
     volumes: ['$nas:/data:ro']

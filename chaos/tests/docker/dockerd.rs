@@ -50,6 +50,7 @@ services:
     image: 'more:1'
     command: [sh, -c, 'ls /more && exec sleep 1000']
     stop_grace_period: 0s
+    restart: always
     deploy: {replicas: 3}
 ";
 

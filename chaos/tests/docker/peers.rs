@@ -72,6 +72,7 @@ services:
     command: [sleep, '1000']
     labels: {role: stranger}
     networks: [default]
+    restart: always
     deploy: {replicas: 3}
     stop_grace_period: 200ms
   on-host:

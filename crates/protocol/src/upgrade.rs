@@ -7,7 +7,7 @@ use flocker_base::Name;
 use flocker_manifest::RouteDraft;
 use flocker_manifest::project::Project;
 use flocker_manifest::route::rules::Rule;
-use flocker_model::SecretUse;
+use flocker_model::{RestartPolicy, SecretUse};
 use serde::{Deserialize, Serialize};
 
 /// What the map does not tell.
@@ -25,17 +25,24 @@ pub struct ProjectFile {
     pub routes: Vec<RouteDraft>,
     /// By service.
     pub secrets: BTreeMap<Name, Vec<SecretUse>>,
+    /// By service. Release 0.5 has stored none for a service with several instances.
+    pub restart_policies: BTreeMap<Name, RestartPolicy>,
     /// The services of inactive profiles, of which it says nothing.
     pub disabled_services: Vec<Name>,
 }
 
 impl From<Project> for ProjectFile {
     fn from(project: Project) -> Self {
+        let drafts = project.deployment.services.iter();
+        let restart_policies = drafts
+            .map(|service| (service.name.clone(), service.engine.options().restart))
+            .collect();
         let services = project.deployment.services.into_iter();
         Self {
             name: project.name,
             routes: project.deployment.routes,
             secrets: services.map(|service| (service.name, service.secrets)).collect(),
+            restart_policies,
             disabled_services: project.disabled_services,
         }
     }

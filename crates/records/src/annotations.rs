@@ -128,8 +128,9 @@ annotations! {
     TAKEN_OVER: "taken-over/" Name => String, TEXT, "Docker Compose's return is not reported";
     /// How often that node was asked to start the service.
     STARTS: "starts/" (ServiceId, StoreId) => u64, TEXT, IGNORED;
-    /// The revision of a task that this node has started, and that no command has stopped since.
-    TASK_RUN: "task-run/" (ServiceId, StoreId) => u64, TEXT, "the task may run once more";
+    /// A run that no command has stopped, by its node, revision and number: its instance, and later its exit code.
+    TASK_RUN: "task-run/" (ServiceId, (StoreId, (u64, u16))) => (ServiceId, Option<i32>), JSON,
+        "the task may run once more";
     /// Present while the project's single instances share a node.
     TOGETHER: "together/" Name => (), JSON, "the project stays together";
     /// Each master has its own key, so that the order of two records does not depend on clocks.

@@ -60,9 +60,23 @@ pub(crate) fn revision_in(view: &MapView, service: &ServiceSpec) -> u64 {
     memoized_for(view, service, Revision, || revision(service))
 }
 
-/// The policy in force. A service with several instances is always restarted.
-pub fn policy(service: &ServiceSpec) -> RestartPolicy {
-    if service.instances > 1 { RestartPolicy::Always } else { service.options().restart }
+/// The policy in force. A service with several instances is always restarted, unless it is a task.
+pub fn policy(view: &MapView, service: &ServiceSpec) -> RestartPolicy {
+    if service.instances > 1 && !tasks::is_task(view, service) {
+        RestartPolicy::Always
+    } else {
+        service.options().restart
+    }
+}
+
+/// The exit code of this revision, once all of its instances have ended.
+fn exit_code(view: &MapView, service: &ServiceSpec) -> Option<i32> {
+    // More instances may have been asked for since the record was written. A restored batch has only the record.
+    if tasks::is_batch(view, service) && !tasks::runs(view, service).is_empty() {
+        return tasks::deciding_run(view, service)?.code;
+    }
+    let (exited, code) = view.progress(&service.id)?.spec.exited?;
+    (exited == revision_in(view, service)).then_some(code)
 }
 
 /// The record of a service, or an empty one.
@@ -78,17 +92,9 @@ pub fn phase(view: &MapView, service: &ServiceSpec) -> Phase {
     if docker_stops::is_single(service) && docker_stops::is_marked(view, service) {
         return Phase::Stopped;
     }
-    let depends_on = &service.options().depends_on;
-    if depends_on.is_empty() && view.progress(&service.id).is_none_or(|it| it.spec.exited.is_none())
-    {
-        return Phase::Active;
-    }
-    match progress(view, service.id).exited {
-        Some((exited, code))
-            if exited == revision_in(view, service) && policy(service) != RestartPolicy::Always =>
-        {
-            Phase::Exited(code)
-        }
+    match exit_code(view, service) {
+        Some(code) if policy(view, service) != RestartPolicy::Always => Phase::Exited(code),
+        _ if service.options().depends_on.is_empty() => Phase::Active,
         _ => unmet(view, service).map_or(Phase::Active, Phase::Waiting),
     }
 }
@@ -214,12 +220,13 @@ pub fn is_unhealthy(view: &MapView, service: &ServiceSpec) -> bool {
 fn is_met(view: &MapView, dependency: &Dependency, is_optional: bool) -> bool {
     let reached = |service: &&ServiceSpec| {
         let (known, revision) = (progress(view, service.id), revision_in(view, service));
+        let code = exit_code(view, service);
         let has_failed = || {
             service.stopped
-                || known.exited.is_some_and(|(exited, _)| exited == revision)
+                || code.is_some()
                 || (dependency.condition == Condition::Healthy && is_unhealthy(view, service))
         };
-        let has_succeeded = known.exited == Some((revision, 0))
+        let has_succeeded = code == Some(0)
             || match dependency.condition {
                 Condition::Started => known.started == Some(revision),
                 Condition::Healthy => known.healthy == Some(revision),

@@ -70,7 +70,7 @@ pub fn pending<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<Pending<'
 pub fn final_code(view: &MapView, service: &ServiceSpec, how: Ended, failures: u32) -> Option<i32> {
     let update = pending(view, service).filter(|_| !is_finished_task(view, service, how));
     let terms = ExitTerms {
-        policy: lifecycle::policy(service),
+        policy: lifecycle::policy(view, service),
         failures,
         has_listened: lifecycle::listens(view, service) == Some(true)
             || (how != Ended::Code(0) && lifecycle::takes_requests(view, service)),

@@ -1,5 +1,6 @@
 //! The controller of services, on whole agents.
 
+mod batches;
 mod docker_stops;
 mod gate;
 mod images;

@@ -14,13 +14,19 @@ use crate::scenario::SETTLE_LIMIT;
 
 const CHORES: &str = "chores";
 const FILE: &str = "chores.yaml";
+const BATCH: &str = "render";
 /// Each task's name, whether it fails, and its other keys.
-const TASKS: [(&str, bool, &str); 4] = [
+const TASKS: [(&str, bool, &str); 5] = [
     ("load", false, "volumes: ['rows:/data']"),
     ("convert", true, "volumes: ['rows:/data']"),
     ("prune", false, "restart: 'no', volumes: ['rows:/data']"),
     ("announce", false, "restart: 'no'"),
+    (BATCH, false, "restart: 'no', scale: 4"),
 ];
+
+fn instances(name: &str) -> usize {
+    if name == BATCH { 4 } else { 1 }
+}
 
 fn write_file() {
     let release = Release::next(CHORES).number;
@@ -40,7 +46,7 @@ fn starts(name: &'static str) -> usize {
 }
 
 fn none_ran_twice() -> Result<(), String> {
-    match TASKS.iter().find(|(name, ..)| starts(name) > 1) {
+    match TASKS.iter().find(|(name, ..)| starts(name) > instances(name)) {
         Some((name, ..)) => Err(format!("the task {name} ran twice, although nobody asked")),
         None => Ok(()),
     }
@@ -80,11 +86,14 @@ async fn strike() -> Result<(), String> {
     let ended = within(SETTLE_LIMIT, all_have_ended).await;
     none_ran_twice().and(ended)?;
 
-    let before = starts("load");
-    command("service restart load").run().await?;
-    within(SETTLE_LIMIT, all_have_ended).await?;
-    match starts("load") - before {
-        1 => Ok(()),
-        count => Err(format!("a restart has run the task load {count} times")),
+    for name in ["load", BATCH] {
+        let before = starts(name);
+        command(&format!("service restart {name}")).run().await?;
+        within(SETTLE_LIMIT, all_have_ended).await?;
+        let count = starts(name) - before;
+        if count != instances(name) {
+            return Err(format!("a restart has run the task {name} {count} times"));
+        }
     }
+    Ok(())
 }

@@ -5,7 +5,7 @@ use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 use flocker_placement::instances::{Site, shares};
 use flocker_plan::model::Decode as _;
-use flocker_records::lifecycle::tasks::INTERRUPTED;
+use flocker_records::lifecycle::tasks::{INTERRUPTED, instances_left, is_batch};
 use flocker_records::lifecycle::{
     Phase, awaited, effective, fallback, is_unhealthy, named, schedule,
 };
@@ -15,8 +15,8 @@ use crate::context::Context;
 use crate::context::placement::{hosts, needs_of};
 use crate::service::tasks::unreachable_node;
 
-/// A service as it is expected to run now: not at all if it waits or has exited, and on each node that can run it if
-/// it is global.
+/// A service as it is expected to run now: not at all if it waits or has exited, on each node that can run it if it is
+/// global, and without the instances that have ended if it is a batch.
 pub fn as_expected(cx: &Context, service: &ServiceSpec) -> ServiceSpec {
     let nodes = || {
         let live = hosts(cx, |_| false)
@@ -27,6 +27,8 @@ pub fn as_expected(cx: &Context, service: &ServiceSpec) -> ServiceSpec {
     };
     let instances = if service.options().global {
         u16::try_from(nodes()).unwrap_or(u16::MAX).max(1)
+    } else if is_batch(&cx.map_view(), service) && cx.is_active(service) {
+        instances_left(&cx.map_view(), service).max(1)
     } else {
         service.instances
     };

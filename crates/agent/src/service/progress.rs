@@ -80,6 +80,8 @@ async fn record_starts(cx: Arc<Context>) -> anyhow::Result<()> {
     loop {
         let (news, annotations) = look(&cx).await;
         update(&cx, news, annotations).await;
+        let ended = tasks::ended_batches(&cx.map_view());
+        update(&cx, ended, Vec::new()).await;
         tokio::time::sleep(BATCH).await;
         tokio::select! {
             changed = map.changed() => changed?,
@@ -177,9 +179,9 @@ impl Reporter {
         self.recording.insert(exit.service);
         self.tasks.spawn(async move {
             match code {
-                Some(code) => record_exit(&cx, &spec, (revision, code), &exit).await,
+                Some(code) => record_exit(&cx, &spec, code, &exit).await,
                 // It has failed its update, whose policy decides what runs next.
-                None => tasks::forget(&cx, service).await,
+                None => tasks::forget(&cx, service, exit.service).await,
             }
             exit
         });
@@ -204,7 +206,7 @@ impl Reporter {
     }
 }
 
-async fn record_exit(cx: &Context, spec: &ServiceSpec, (revision, code): (u64, i32), exit: &Exit) {
+async fn record_exit(cx: &Context, spec: &ServiceSpec, code: i32, exit: &Exit) {
     if code == 0 {
         for volume in written_by(&cx.map_view(), spec) {
             match remote_master(cx, volume) {
@@ -215,19 +217,14 @@ async fn record_exit(cx: &Context, spec: &ServiceSpec, (revision, code): (u64, i
             }
         }
     }
-    let exited = ServiceProgress {
-        started: Some(revision),
-        exited: Some((revision, code)),
-        node: Some(cx.me),
-        ..ServiceProgress::new(spec.id)
-    };
     // Without its lease, its last writes may be in a branch.
     while spec.volume_id().is_none_or(|it| cx.holds(it) == Some(exit.epoch)) {
-        if update(cx, vec![exited.clone()], Vec::new()).await {
+        if tasks::record_end(cx, spec, (cx.me, exit.service), code).await {
             let kind = if code == 0 { "service.completed" } else { "service.exited" };
             let text = format!(
                 "{} exited with code {code} on {} and will not be restarted",
-                spec.name, cx.name
+                tasks::subject(spec),
+                cx.name
             );
             return cx.events.add(cx.clock.wall(), kind, About::Service(spec.name.as_str()), text);
         }

@@ -11,7 +11,9 @@ use flocker_engine::{Instance, Launch};
 use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::{Availability, ServiceProgress, ServiceSpec};
 use flocker_records::annotations::TASK_RUN;
-use flocker_records::lifecycle::tasks::{INTERRUPTED, is_task, may_be_starting_server, started_on};
+use flocker_records::lifecycle::tasks::{
+    INTERRUPTED, Run, deciding_run, is_batch, is_task, may_be_starting_server, runs,
+};
 use flocker_records::lifecycle::{effective, revision};
 
 use super::{progress, stateless};
@@ -19,35 +21,50 @@ use crate::context::error::StepError;
 use crate::context::placement::availability;
 use crate::context::{Context, barrier, edits};
 use crate::state::events::About;
+use crate::state::stateless::id_of;
 
 /// The pause before a start that cannot be decided yet is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// Time for another node to record an exit. It first waits for the task's writes to reach a replica.
 const RECORD_WAIT: Duration = Duration::from_secs(35);
 
-/// Whether the service may start here now. The reachable nodes then know of a task's run.
-pub(crate) async fn begin(cx: &Context, service: &ServiceSpec) -> Result<bool, StepError> {
+/// Whether this instance may start here now. The reachable nodes then know of a task's run.
+pub(crate) async fn begin(
+    cx: &Context,
+    service: &ServiceSpec,
+    instance: ServiceId,
+) -> Result<bool, StepError> {
     if !is_task(&cx.map_view(), service) {
         return Ok(true);
     }
+    let number = (0..service.instances).find(|place| id_of(cx.me, service.id, *place) == instance);
+    let own = Run { node: cx.me, number: number.unwrap_or(0), instance, code: None };
     // A command may have stopped it on another node just now.
-    if earlier_run(cx, service).await.is_some() {
+    if earlier_run(cx, service, own.number).await.is_some() {
         Box::pin(barrier::catch_up(cx)).await;
     }
-    if let Some(node) = earlier_run(cx, service).await {
-        let may_record = node != cx.me && service.volume.is_none() && cx.is_live(node);
-        if may_record && !may_run_elsewhere(cx, service) {
-            cx.map_changes().until(RECORD_WAIT, || (!is_due(cx, service)).then_some(())).await;
-        }
-        let is_interrupted = is_due(cx, service) && !may_run_elsewhere(cx, service);
-        if is_interrupted && record_interruption(cx, service, node).await {
+    if let Some(run) = earlier_run(cx, service, own.number).await {
+        if is_unrecorded(cx, service, run).await && record_interruption(cx, service, run).await {
             return Ok(false);
         }
-    } else if Box::pin(claim(cx, service)).await? {
+    } else if Box::pin(claim(cx, service, own)).await? {
         return Ok(true);
     }
     tokio::time::sleep(RETRY).await;
     Ok(false)
+}
+
+/// Whether an earlier run is over, and it falls to this node to record that.
+async fn is_unrecorded(cx: &Context, service: &ServiceSpec, run: Run) -> bool {
+    // A node's report does not tell which instances of a batch it runs.
+    if service.instances > 1 {
+        return run.node == cx.me && run.code.is_none() && is_due(cx, service);
+    }
+    let may_record = run.node != cx.me && service.volume.is_none() && cx.is_live(run.node);
+    if may_record && !may_run_elsewhere(cx, service) {
+        cx.map_changes().until(RECORD_WAIT, || (!is_due(cx, service)).then_some(())).await;
+    }
+    is_due(cx, service) && !may_run_elsewhere(cx, service)
 }
 
 /// Whether this definition is still to run, and has no recorded exit.
@@ -60,52 +77,56 @@ fn is_due(cx: &Context, service: &ServiceSpec) -> bool {
 
 /// The removals of the marks that a running service has from before it was known to be a server.
 pub(super) fn marks_of_server(view: &MapView, service: &ServiceSpec) -> Vec<Annotation> {
-    let nodes = started_on(view, service);
-    let obsolete = nodes.into_iter().filter(|_| !is_task(view, service));
-    obsolete.map(|node| TASK_RUN.remove(&(service.id, node))).collect()
+    let is_obsolete = !runs(view, service).is_empty() && !is_task(view, service);
+    if is_obsolete { TASK_RUN.remove_under(view, &service.id) } else { Vec::new() }
 }
 
-/// The node of an earlier run, apart from one that is still here and is about to be replaced.
-async fn earlier_run(cx: &Context, service: &ServiceSpec) -> Option<StoreId> {
-    let is_here = count_here(cx, service.id).await > 0;
-    started_on(&cx.map_view(), service).into_iter().find(|node| *node != cx.me || !is_here)
+/// An earlier run with this number, apart from one that is still here and is about to be replaced.
+async fn earlier_run(cx: &Context, service: &ServiceSpec, number: u16) -> Option<Run> {
+    let here = cx.engine.instances().await;
+    let is_here = |run: &Run| {
+        run.node == cx.me && run.code.is_none() && here.iter().any(|it| it.service == run.instance)
+    };
+    runs(&cx.map_view(), service).into_iter().find(|run| run.number == number && !is_here(run))
 }
 
-async fn count_here(cx: &Context, service: ServiceId) -> usize {
-    let owner = |instance: &Instance| instance.one_of.map_or(instance.service, |it| it.service);
-    cx.engine.instances().await.iter().filter(|instance| owner(instance) == service).count()
-}
-
-/// Marks the run, and takes that back unless it is the only one. A volume's lease stands in for the majority.
-async fn claim(cx: &Context, service: &ServiceSpec) -> Result<bool, StepError> {
+/// Marks the run, and takes that back unless no other has its number. A volume's lease stands in for the majority.
+async fn claim(cx: &Context, service: &ServiceSpec, own: Run) -> Result<bool, StepError> {
     let view = cx.map_view();
-    let outdated = TASK_RUN
-        .under(&view, &service.id)
-        .filter(|(node, marked)| *node != cx.me && *marked != Some(revision(service)));
-    let mut changes =
-        Vec::from_iter(outdated.map(|(node, _)| TASK_RUN.remove(&(service.id, node))));
-    changes.push(TASK_RUN.set(&(service.id, cx.me), &revision(service)));
+    let current = revision(service);
+    let keys = TASK_RUN.under(&view, &service.id).map(|(key, _)| key);
+    let outdated = keys.filter(|(_, (marked, _))| *marked != current && is_due(cx, service));
+    let mut changes = Vec::from_iter(outdated.map(|key| TASK_RUN.remove(&(service.id, key))));
+    changes.push(own.mark(service.id, current));
     edits::store(cx, changes).await.map_err(|error| StepError::Unfit(error.message))?;
+    cx.until_map(|view| runs(view, service).contains(&own)).await;
     let is_known = barrier::reaches_half(cx).await || service.volume.is_some();
-    let is_only =
-        is_known && cx.is_active(service) && started_on(&cx.map_view(), service) == [cx.me];
+    let mut rivals = runs(&cx.map_view(), service);
+    rivals.retain(|run| run.number == own.number);
+    let is_only = is_known && cx.is_active(service) && rivals == [own];
     if !is_only {
-        forget(cx, service.id).await;
+        forget(cx, service.id, own.instance).await;
     }
     Ok(is_only)
 }
 
 /// Takes in the outcome of the start that [`begin`] has allowed. One that has failed was no run.
-pub(crate) async fn after_start(cx: &Context, service: &ServiceSpec, started: Option<&Instance>) {
+pub(crate) async fn after_start(
+    cx: &Context,
+    service: &ServiceSpec,
+    instance: ServiceId,
+    started: Option<&Instance>,
+) {
     if started.is_none_or(|it| it.address.port() != 0 && may_be_starting_server(service)) {
-        forget(cx, service.id).await;
+        forget(cx, service.id, instance).await;
     }
 }
 
 /// The other nodes on which a task without a volume has begun.
 fn other_nodes(cx: &Context, service: &ServiceSpec) -> Vec<StoreId> {
     let view = cx.map_view();
-    let mut others = started_on(&view, service);
+    let unended = runs(&view, service).into_iter().filter(|run| run.code.is_none());
+    let mut others = Vec::from_iter(unended.map(|run| run.node));
     others.retain(|node| *node != cx.me && view.node(node).is_some_and(|it| !it.spec.removed));
     others.retain(|_| service.volume.is_none() && is_task(&view, service));
     others
@@ -116,8 +137,11 @@ pub(crate) fn unreachable_node(cx: &Context, service: &ServiceSpec) -> Option<St
     other_nodes(cx, service).into_iter().find(|node| !cx.is_live(*node))
 }
 
-/// Whether a task without a volume may still be running on another node.
+/// Whether a single task without a volume may still be running on another node.
 pub(crate) fn may_run_elsewhere(cx: &Context, service: &ServiceSpec) -> bool {
+    if service.instances > 1 {
+        return false;
+    }
     if let Some(node) = unreachable_node(cx, service) {
         let why = format!(
             "it has no restart policy, and may still be running on {}, which is unreachable; \
@@ -133,23 +157,64 @@ pub(crate) fn may_run_elsewhere(cx: &Context, service: &ServiceSpec) -> bool {
         && stateless::nodes_of(cx, service.id).iter().any(|node| others.contains(node))
 }
 
-/// Returns whether the map has the record.
-async fn record_interruption(cx: &Context, service: &ServiceSpec, node: StoreId) -> bool {
+/// The record of a service that has ended with this run.
+fn ended_with(service: &ServiceSpec, run: Run) -> ServiceProgress {
     let revision = revision(service);
-    let exited = ServiceProgress {
+    ServiceProgress {
         started: Some(revision),
-        exited: Some((revision, INTERRUPTED)),
-        node: Some(node),
+        exited: run.code.map(|code| (revision, code)),
+        node: Some(run.node),
         ..ServiceProgress::new(service.id)
-    };
-    let is_recorded = progress::update(cx, vec![exited], Vec::new()).await;
-    if is_recorded {
-        let name = service.name.as_str();
+    }
+}
+
+/// The records of the batches whose instances have all ended. Any node writes them, because the last two instances may
+/// end at once.
+pub(super) fn ended_batches(view: &MapView) -> Vec<ServiceProgress> {
+    let batches = view.services().map(|listed| &listed.spec).filter(|spec| is_batch(view, spec));
+    batches.filter_map(|spec| Some(ended_with(spec, deciding_run(view, spec)?))).collect()
+}
+
+/// Records an instance's last exit, which may be that of a server. Returns whether the map has the record.
+pub(super) async fn record_end(
+    cx: &Context,
+    service: &ServiceSpec,
+    (node, instance): (StoreId, ServiceId),
+    code: i32,
+) -> bool {
+    let ended = Run { node, number: 0, instance, code: Some(code) };
+    let is_open = |run: &Run| (run.node, run.instance, run.code) == (node, instance, None);
+    let mark = |run: Run| Run { number: run.number, ..ended }.mark(service.id, revision(service));
+    let marks = runs(&cx.map_view(), service).into_iter().filter(is_open).map(mark).collect();
+    let mut record = ended_with(service, ended);
+    if service.instances > 1 {
+        record.exited = None;
+        record.node = None;
+    }
+    let is_stored = progress::update(cx, vec![record], marks).await;
+    // A mark that is still shown without its code would be taken for an interruption.
+    cx.until_map(|view| !is_stored || !runs(view, service).iter().any(is_open)).await;
+    is_stored
+}
+
+/// Names one of a service's instances, as the subject of a sentence.
+pub(super) fn subject(service: &ServiceSpec) -> String {
+    let part = if service.instances > 1 { "an instance of " } else { "" };
+    format!("{part}{}", service.name)
+}
+
+/// Returns whether the map has the record. A run has a code already if its batch was scaled to one instance.
+async fn record_interruption(cx: &Context, service: &ServiceSpec, run: Run) -> bool {
+    let code = run.code.unwrap_or(INTERRUPTED);
+    let is_recorded = record_end(cx, service, (run.node, run.instance), code).await;
+    if is_recorded && code == INTERRUPTED {
         let text = format!(
-            "{name} was interrupted on {}, or its exit code was lost, and it will not be restarted",
-            cx.name_of(node)
+            "{} was interrupted on {}, or its exit code was lost, and it will not be restarted",
+            subject(service),
+            cx.name_of(run.node)
         );
-        cx.events.add(cx.clock.wall(), "service.exited", About::Service(name), text);
+        let about = About::Service(service.name.as_str());
+        cx.events.add(cx.clock.wall(), "service.exited", about, text);
     }
     is_recorded
 }
@@ -161,24 +226,30 @@ pub async fn release(cx: &Context, instance: ServiceId) {
     let Some(service) = cx.engine.launch_of(instance).map(owner) else { return };
     let is_asked = !cx.shutting_down.load(Relaxed)
         || availability(&cx.map_view(), cx.me) >= Availability::Drained;
-    // With two instances, the mark is the successor's.
     if is_asked
         && cx.health.fault().is_none()
         && is_marked_here(cx, service)
-        && count_here(cx, service).await == 1
+        && cx.engine.instances().await.iter().any(|it| it.service == instance)
     {
-        forget(cx, service).await;
+        forget(cx, service, instance).await;
     }
 }
 
 pub(crate) fn is_marked_here(cx: &Context, service: ServiceId) -> bool {
-    TASK_RUN.contains(&cx.map_view(), &(service, cx.me))
+    TASK_RUN.under(&cx.map_view(), &service).any(|((node, _), _)| node == cx.me)
 }
 
-/// Removes this node's mark.
-pub(super) async fn forget(cx: &Context, service: ServiceId) {
-    let removal = is_marked_here(cx, service).then(|| TASK_RUN.remove(&(service, cx.me)));
-    if let Err(error) = edits::store(cx, Vec::from_iter(removal)).await {
-        tracing::warn!(%service, %error, "the task will count as interrupted");
+/// Removes the mark of an instance on this node, unless its run has ended.
+pub(super) async fn forget(cx: &Context, service: ServiceId, instance: ServiceId) {
+    let removals = |view: &MapView| {
+        let own = TASK_RUN
+            .under(view, &service)
+            .filter(|((node, _), mark)| *node == cx.me && *mark == Some((instance, None)));
+        Vec::from_iter(own.map(|(key, _)| TASK_RUN.remove(&(service, key))))
+    };
+    let changes = removals(&cx.map_view());
+    match edits::store(cx, changes).await {
+        Ok(()) => cx.until_map(|view| removals(view).is_empty()).await,
+        Err(error) => tracing::warn!(%service, %error, "the task will count as interrupted"),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use flocker_base::ServiceId;
 use flocker_base::sync::locked;
+use flocker_gossip::map::MapView;
 use flocker_gossip::model::{RestartPolicy, ServiceSpec};
 use flocker_records::lifecycle::{policy, revision};
 use tokio::sync::Notify;
@@ -38,8 +39,8 @@ pub struct Runs {
 }
 
 impl Runs {
-    pub fn begin(&self, instance: ServiceId, service: &ServiceSpec) {
-        if policy(service) != RestartPolicy::Always {
+    pub fn begin(&self, view: &MapView, instance: ServiceId, service: &ServiceSpec) {
+        if policy(view, service) != RestartPolicy::Always {
             locked(&self.all)
                 .insert(instance, Run { service: service.id, revision: revision(service) });
         }

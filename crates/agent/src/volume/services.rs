@@ -192,19 +192,19 @@ async fn start_as(
     Box::pin(log_directory::reconcile(cx, spec)).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;
-    if !Box::pin(tasks::begin(cx, service)).await? {
+    if !Box::pin(tasks::begin(cx, service, service.id)).await? {
         return Ok(());
     }
     if let Some(wanted) = launch.wanted_as.clone() {
         cx.services.readiness.launched(launch.service, wanted, cx.now());
     }
     cx.services.readiness.mounted(service, is_deferred);
-    cx.services.runs.begin(service.id, service);
+    cx.services.runs.begin(&cx.map_view(), service.id, service);
     let stalled_at = cx.now() + STALLED_START;
     let started = cx.engine.start(&launch).await.map_err(|error| {
         if cx.now() < stalled_at { StepError::Engine(error) } else { StepError::Stalled(error) }
     });
-    tasks::after_start(cx, service, started.as_ref().ok()).await;
+    tasks::after_start(cx, service, service.id, started.as_ref().ok()).await;
     let instance = started.inspect_err(|_| cx.services.runs.retain(|it| it != service.id))?;
     tracing::info!(service = %launch.name, pid = instance.pid, address = %instance.address, %epoch, "started");
     Ok(())

@@ -197,7 +197,7 @@ macro_rules! text_keys {
     )*};
 }
 
-text_keys!(IpAddr, Name, SecretName, ServiceId, StoreId, String, VolumeId, u32);
+text_keys!(IpAddr, Name, SecretName, ServiceId, StoreId, String, VolumeId, u16, u32, u64);
 
 impl Key for () {
     fn text(&self) -> String {

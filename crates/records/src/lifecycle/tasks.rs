@@ -1,33 +1,44 @@
 //! Which services are tasks, and where their runs have begun. Pure.
 //!
-//! A task runs once for each time that somebody asks for it. Its node marks the run in the map before the start, and
-//! only a command that stops the task removes that mark. So a mark without a container means an interrupted run.
+//! Each instance of a task runs once for each time that somebody asks for it. The runs of a revision are numbered
+//! from 0. A node marks a run in the map before its start, and only a command that stops it removes that mark. So a
+//! mark with neither a container nor an exit code means an interrupted run.
 
-use flocker_base::StoreId;
-use flocker_gossip::map::MapView;
+use std::collections::{BTreeMap, BTreeSet};
+
+use flocker_base::{ServiceId, StoreId};
+use flocker_gossip::map::{Annotation, MapView};
 use flocker_model::{Condition, Dependency, RestartPolicy, ServiceSpec};
 use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 
-use super::{Phase, phase, policy, progress, revision_in, takes_requests};
+use super::{Phase, phase, progress, revision_in, takes_requests};
 use crate::annotations::TASK_RUN;
+use crate::nodes::is_removed;
 use crate::startup::Startup;
 
 /// The exit code of a run whose end nobody has seen. Docker gives it to the containers that a reboot has ended.
 pub const INTERRUPTED: i32 = 255;
 
-/// Whether it is a single container without a restart policy, and no server.
+/// Whether it is a container without a restart policy, and no server.
 pub fn is_task(view: &MapView, service: &ServiceSpec) -> bool {
-    let has_policy = !matches!(policy(service), RestartPolicy::Never | RestartPolicy::Unset);
+    let policy = service.options().restart;
+    let has_policy = !matches!(policy, RestartPolicy::Never | RestartPolicy::Unset);
     !(has_policy
         || service.options().is_one_off_only()
+        || (service.instances > 1 && may_be_starting_server(service))
         || (!service.options().job && takes_requests(view, service))
-        || (policy(service) == RestartPolicy::Unset && is_meant_to_stay_up(view, service)))
+        || (policy == RestartPolicy::Unset && is_meant_to_stay_up(view, service)))
+}
+
+/// Whether it is a task with several instances.
+pub fn is_batch(view: &MapView, service: &ServiceSpec) -> bool {
+    service.instances > 1 && is_task(view, service)
 }
 
 /// Whether it is a task whose file says `restart: "no"`, or a job. No command repeats it as a side effect.
 pub fn is_declared(view: &MapView, service: &ServiceSpec) -> bool {
-    policy(service) == RestartPolicy::Never && is_task(view, service)
+    service.options().restart == RestartPolicy::Never && is_task(view, service)
 }
 
 /// Whether it is a task, whatever ports its image exposes.
@@ -37,7 +48,7 @@ pub fn runs_once(view: &MapView, service: &ServiceSpec) -> bool {
 
 /// A container that runs its image's own command is a server if the image exposes a port, even before it listens.
 pub fn may_be_starting_server(service: &ServiceSpec) -> bool {
-    policy(service) == RestartPolicy::Unset
+    service.options().restart == RestartPolicy::Unset
         && service.command.is_empty()
         && service.engine.container().is_some_and(|container| container.entrypoint.is_none())
 }
@@ -52,11 +63,71 @@ fn is_meant_to_stay_up(view: &MapView, service: &ServiceSpec) -> bool {
         || view.services().any(|other| other.options().depends_on.iter().any(needs_it))
 }
 
-/// The nodes that have marked a run of this revision.
-pub fn started_on(view: &MapView, service: &ServiceSpec) -> Vec<StoreId> {
-    let marks = TASK_RUN.under(view, &service.id);
-    let current = marks.filter(|(_, marked)| *marked == Some(revision_in(view, service)));
-    current.map(|(node, _)| node).collect()
+/// The run of one instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Run {
+    pub node: StoreId,
+    pub number: u16,
+    pub instance: ServiceId,
+    pub code: Option<i32>,
+}
+
+impl Run {
+    /// The change that stores it.
+    pub fn mark(&self, service: ServiceId, revision: u64) -> Annotation {
+        TASK_RUN.set(&(service, (self.node, (revision, self.number))), &(self.instance, self.code))
+    }
+}
+
+/// The marked runs of this revision. One that has not ended on a removed node was interrupted.
+pub fn runs(view: &MapView, service: &ServiceSpec) -> Vec<Run> {
+    let all = TASK_RUN.under(view, &service.id).filter_map(|((node, (revision, number)), mark)| {
+        let (instance, code) = mark.filter(|_| revision == revision_in(view, service))?;
+        let code = code.or_else(|| is_removed(view, node).then_some(INTERRUPTED));
+        Some(Run { node, number, instance, code })
+    });
+    all.collect()
+}
+
+/// Those runs whose instances are still wanted.
+fn wanted_runs(view: &MapView, service: &ServiceSpec) -> Vec<Run> {
+    let mut all = runs(view, service);
+    all.retain(|run| run.number < service.instances);
+    all
+}
+
+/// How many instances have yet to end.
+pub fn instances_left(view: &MapView, service: &ServiceSpec) -> u16 {
+    let runs = wanted_runs(view, service);
+    let ended = runs.iter().filter(|run| run.code.is_some());
+    let numbers: BTreeSet<u16> = ended.map(|run| run.number).collect();
+    service.instances - u16::try_from(numbers.len()).unwrap_or(service.instances)
+}
+
+/// Once all instances have ended, the run that gives the service its exit code: the first that has failed, if any has.
+pub fn deciding_run(view: &MapView, service: &ServiceSpec) -> Option<Run> {
+    let runs = wanted_runs(view, service);
+    let has_ended = instances_left(view, service) == 0 && runs.iter().all(|run| run.code.is_some());
+    runs.into_iter().min_by_key(|run| (run.code == Some(0), run.number)).filter(|_| has_ended)
+}
+
+/// The unmarked numbers that this node is to start. They fill up the nodes' shares in turn, so that nodes with the same
+/// map and the same shares never choose the same one.
+pub fn due_on(
+    view: &MapView,
+    service: &ServiceSpec,
+    node: StoreId,
+    shares: &BTreeMap<StoreId, u16>,
+) -> Vec<u16> {
+    let runs = wanted_runs(view, service);
+    let room = |(node, share): (&StoreId, &u16)| {
+        usize::from(*share).saturating_sub(runs.iter().filter(|run| run.node == *node).count())
+    };
+    let earlier: usize = shares.range(..node).map(room).sum();
+    let own = shares.get_key_value(&node).map_or(0, room);
+    let taken: BTreeSet<u16> = runs.iter().map(|run| run.number).collect();
+    let free = (0..service.instances).filter(|number| !taken.contains(number));
+    free.skip(earlier).take(own).collect()
 }
 
 /// The exit code with which a copy of this service is to stay down, so that it does not repeat its work.
@@ -66,7 +137,7 @@ pub fn outcome(view: &MapView, service: &ServiceSpec) -> Option<i32> {
         Phase::Exited(code) => code,
         // The definition of a job that has been replaced is judged by the last run of any.
         _ if is_replaced && service.options().job => progress(view, service.id).exited?.1,
-        _ if is_declared(view, service) && !started_on(view, service).is_empty() => INTERRUPTED,
+        _ if is_declared(view, service) && !runs(view, service).is_empty() => INTERRUPTED,
         _ => return None,
     };
     (!service.options().is_one_off_only() && (code == 0 || is_task(view, service))).then_some(code)

@@ -60,8 +60,17 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
 /// Whether 0.5.0 restarted it after an error or an interruption, and this release does not.
 fn loses_restarts(view: &MapView, service: &ServiceSpec) -> bool {
     tasks::is_task(view, service)
-        || (lifecycle::policy(service) == RestartPolicy::Unset
+        || (lifecycle::policy(view, service) == RestartPolicy::Unset
             && !lifecycle::takes_requests(view, service))
+}
+
+/// Whether it is a task with several instances once it is deployed with this policy.
+fn becomes_batch(view: &MapView, service: &ServiceSpec, policy: RestartPolicy) -> bool {
+    let mut deployed = service.clone();
+    if let Some(options) = deployed.engine.options_mut() {
+        options.restart = policy;
+    }
+    tasks::is_batch(view, &deployed)
 }
 
 fn is_from_file(route: &Route) -> bool {
@@ -116,11 +125,17 @@ fn compare(
         let Some(file) = file.filter(|file| file.secrets.contains_key(key) || !files.has(key))
         else {
             effects.not_compared.extend(routes.map(url));
-            if service.secrets.iter().any(|secret| secret.mode == FORMER_MODE) {
+            if service.secrets.iter().any(|secret| secret.mode == FORMER_MODE)
+                || becomes_batch(view, service, RestartPolicy::Never)
+            {
                 effects.not_compared.insert(service.name.to_string());
             }
             continue;
         };
+        let policy = file.restart_policies.get(key);
+        if policy.is_some_and(|policy| becomes_batch(view, service, *policy)) {
+            effects.tasks.insert(service.name.to_string());
+        }
         let is_deleted =
             |route: &&RouteKey| !file.routes.iter().any(|draft| gives(draft, key, service, route));
         effects.deleted_routes.extend(routes.filter(is_deleted).map(url));

@@ -9,7 +9,7 @@ use flocker_gossip::model::ServiceProgress;
 use flocker_moves::migration::evacuate;
 use flocker_protocol::upgrade::Question;
 use flocker_records::annotations::{REWIND, STARTUP, TASK_RUN};
-use flocker_records::lifecycle::tasks::{INTERRUPTED, is_task, started_on};
+use flocker_records::lifecycle::tasks::{INTERRUPTED, Run, is_task, runs};
 use flocker_records::lifecycle::{Phase, revision};
 use flocker_records::startup::Startup;
 use flocker_releases_core::upgrade::effects;
@@ -231,10 +231,10 @@ async fn another_node_gets_time_to_record_the_exit_of_its_task() {
         let (_, other) = host_and_other(&cluster, "unset").await;
         let task = node.service("unset");
         // As if the task had just ended on the other node, and were due on this one.
-        let marks = [
-            TASK_RUN.remove(&(task.id, node.cx.me)),
-            TASK_RUN.set(&(task.id, other.cx.me), &revision(&task)),
-        ];
+        let view = node.cx.map_view();
+        let run = Run { node: other.cx.me, ..runs(&view, &task)[0] };
+        let mut marks = TASK_RUN.remove_under(&view, &task.id);
+        marks.push(run.mark(task.id, revision(&task)));
         node.cx.map.edit_annotated(&[], &marks).unwrap();
         node.engine.kill(instance.service).await.unwrap();
         sleep(Duration::from_secs(30)).await;
@@ -306,7 +306,7 @@ async fn the_dry_run_of_an_upgrade_names_the_services_that_lose_their_restarts()
     let cluster = start(1, &file(&services, "")).await;
     let question = Question { files: Vec::new(), rules: BTreeMap::new() };
     let found = effects(&cluster.nodes[0].cx.map_view(), &question);
-    assert_eq!(Vec::from_iter(found.tasks), ["never", "none", "unset"]);
+    assert_eq!(Vec::from_iter(found.tasks), ["never", "none", "pair", "unset"]);
 }
 
 #[tokio::test]
@@ -323,7 +323,7 @@ async fn a_side_port_makes_a_server_of_a_declared_task_only_once_it_has_clients(
         sleep(Duration::from_secs(5)).await;
         let view = node.cx.map_view();
         assert_eq!(services.each_ref().map(|service| is_task(&view, service)), expected);
-        assert_eq!(services.each_ref().map(|it| !started_on(&view, it).is_empty()), expected);
+        assert_eq!(services.each_ref().map(|it| !runs(&view, it).is_empty()), expected);
     }
     let before = processes(&cluster, "unset").await;
     node.engine.crash(cluster.running("unset").await.1.service);

@@ -24,6 +24,7 @@ use flocker_tasks::supervisor::Supervisor;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+mod batches;
 mod failures;
 mod layers;
 mod leases;
@@ -284,6 +285,9 @@ impl Controller {
         settled: bool,
     ) {
         let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
+        if settled && lifecycle::tasks::is_batch(&cx.map_view(), spec) {
+            return self.act_on_batch(spec, *definition, counts, here);
+        }
         if !settled || (here.is_empty() && !counts.contains_key(&cx.me)) {
             return;
         }
@@ -335,7 +339,7 @@ impl Controller {
                     }
                 }
                 Some(Act::Start) => {
-                    let Some(id) = self.start(spec, *definition, counts) else { return };
+                    let Some(id) = self.start(spec, *definition, counts, None) else { return };
                     own.push(reconcile::Own { id, current: true, ready: false, hopeless: false });
                 }
             }
@@ -400,12 +404,13 @@ impl Controller {
             && singleton::may_start(&self.cx, spec)
     }
 
-    /// Starts an instance, if that can be now.
+    /// Starts an instance, if that can be now. A batch's instance has the place of its `number`.
     fn start(
         &mut self,
         spec: &ServiceSpec,
         definition: u64,
         counts: &BTreeMap<StoreId, u16>,
+        number: Option<u16>,
     ) -> Option<ServiceId> {
         let (cx, now) = (&self.cx, self.cx.now());
         if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
@@ -436,13 +441,16 @@ impl Controller {
         }
         let id = {
             let mut state = locked(&cx.services.stateless.state);
-            let mut ids = (0..u16::MAX).map(|place| state::stateless::id_of(cx.me, spec.id, place));
+            let places = number.map_or(0..=u16::MAX, |number| number..=number);
+            let mut ids = places.map(|place| state::stateless::id_of(cx.me, spec.id, place));
             let id = ids.find(|id| !state.own.contains_key(id))?;
             let planned = LocalInstance::new(spec.id, definition, now);
             state.own.insert(id, LocalInstance { awaits_layer: true, ..planned });
             id
         };
-        let donors = self.donors(spec, counts);
+        let mut donors = self.donors(spec, counts);
+        // Only a drain moves an instance of a batch.
+        donors.retain(|(node, _)| number.is_none() || batches::is_drained(cx, *node));
         let (cx, spec) = (Arc::clone(cx), spec.clone());
         self.steps.spawn_boxed(async move {
             (spec.id, id, layers::start_with_layer(&cx, id, &spec, &donors).await)

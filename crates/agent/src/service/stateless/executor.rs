@@ -54,11 +54,11 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
     } else {
         VolumeId::from_bytes(*id.as_bytes())
     };
-    if !Box::pin(tasks::begin(cx, &service)).await? {
+    if !Box::pin(tasks::begin(cx, &service, id)).await? {
         locked(&cx.services.stateless.state).own.remove(&id);
         return Ok(());
     }
-    cx.services.runs.begin(id, &service);
+    cx.services.runs.begin(&cx.map_view(), id, &service);
     let launch = Launch {
         service: id,
         name: service.name.clone(),
@@ -76,7 +76,7 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
         secrets,
     };
     let started = cx.engine.start(&launch).await;
-    tasks::after_start(cx, &service, started.as_ref().ok()).await;
+    tasks::after_start(cx, &service, id, started.as_ref().ok()).await;
     let instance = started.inspect_err(|_| cx.services.runs.retain(|it| it != id))?;
     if let Some(own) = locked(&cx.services.stateless.state).own.get_mut(&id) {
         (own.place, own.pid, own.since) = (Some(place_of(&instance)), instance.pid, cx.now());

@@ -137,7 +137,7 @@ pub struct Layout {
     projects: Arc<Colocations>,
     /// Where the volumes of the projects on a lost or drained node are expected to go.
     successors: BTreeMap<Name, StoreId>,
-    /// A job that has begun stays on its node, whichever nodes come and go.
+    /// A single job that has begun stays on its node, whichever nodes come and go.
     jobs: BTreeMap<ServiceId, StoreId>,
     /// See [`Self::waits_on`].
     waiting: BTreeMap<ServiceId, StoreId>,
@@ -197,8 +197,9 @@ fn jobs(view: &MapView, nodes: &[Node]) -> BTreeMap<ServiceId, StoreId> {
     for node in nodes {
         for runs in &node.runs {
             let service = view.service(&runs.service).map(|listed| &listed.spec);
-            if service.is_some_and(|spec| spec.options().job && is_current(view, spec, runs))
-                && !singletons::is_deposed(view, runs.service, node.store)
+            if service.is_some_and(|spec| {
+                spec.options().job && spec.instances <= 1 && is_current(view, spec, runs)
+            }) && !singletons::is_deposed(view, runs.service, node.store)
             {
                 let runner = jobs.entry(runs.service).or_insert(node.store);
                 *runner = node.store.min(*runner);

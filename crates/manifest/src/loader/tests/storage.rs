@@ -119,6 +119,10 @@ services:
   limited: {image: a, restart: 'on-failure:3', depends_on: [server]}
   swarm: {image: a, deploy: {restart_policy: {condition: on-failure, max_attempts: 2}}}
   many: {image: a, restart: 'no', scale: 2}
+  jobs: {image: a, deploy: {mode: replicated-job, replicas: 2}}
+  commands: {image: a, command: [work], scale: 2}
+  daemons: {image: a, scale: 2}
+  servers: {image: a, restart: 'no', expose: [80], scale: 2}
 ";
     let project = project(&[("compose.yaml", text)]);
     for (name, policy, job) in [
@@ -128,7 +132,11 @@ services:
         ("server", RestartPolicy::Always, false),
         ("limited", RestartPolicy::OnFailure(Some(3)), false),
         ("swarm", RestartPolicy::OnFailure(Some(2)), false),
-        ("many", RestartPolicy::Always, false),
+        ("many", RestartPolicy::Never, false),
+        ("jobs", RestartPolicy::Never, true),
+        ("commands", RestartPolicy::Unset, false),
+        ("daemons", RestartPolicy::Always, false),
+        ("servers", RestartPolicy::Always, false),
     ] {
         let options = service(&project, name).engine.options();
         assert_eq!((options.restart, options.job), (policy, job), "{name}");

@@ -1,7 +1,7 @@
 //! The notes and warnings of a plan on where a project's containers will not behave as under Docker Compose. Pure.
 
 use flocker_manifest::{Deployment, RouteDraft, ServiceDraft, route};
-use flocker_model::{ContainerSpec, NetworkMode, ProjectSpec, extended_socket};
+use flocker_model::{ContainerSpec, NetworkMode, ProjectSpec, RestartPolicy, extended_socket};
 
 use super::groups::has_volume;
 use crate::model::Decode as _;
@@ -27,7 +27,9 @@ const DIFFERENCES: [(Applies, &str); 5] = [
         "the Docker socket is the real one, and shows only its node's containers; a reverse proxy needs 'x-flocker: {docker-socket: cluster}'",
     ),
     (
-        |draft, _| is_replicated(draft),
+        |draft, container| {
+            is_replicated(draft) && container.options.restart == RestartPolicy::Always
+        },
         "each instance is restarted after every exit, whatever 'restart' says",
     ),
     (

@@ -8,6 +8,7 @@ use flocker_base::sync::locked;
 use flocker_engine::Exit;
 use flocker_plan::model::Decode as _;
 use flocker_records::instance::limits::{self, STATELESS};
+use flocker_records::lifecycle::tasks::is_batch;
 use flocker_records::{local_data, updates};
 
 use super::Controller;
@@ -83,7 +84,10 @@ impl Controller {
                 why: &why,
                 is_out_of_memory: cx.health.oom_kills.has_caused(exit.how, cx.now()),
             };
-            cx.health.crashes.note(&view, &service.spec, exit, crash);
+            // The failures of a batch's instances are no loop.
+            if !is_batch(&view, &service.spec) {
+                cx.health.crashes.note(&view, &service.spec, exit, crash);
+            }
         }
         if completes || (own.is_ready() && cx.now().saturating_since(own.since) >= STATELESS.stable)
         {

@@ -216,8 +216,8 @@ const OF_0_6: [Change; 21] = [
     },
     Change {
         name: "not-compared",
-        advice: "'deleted-routes' or 'secret-files' may apply to these routes and services, whose Compose \
-            file was not read. Name it with --project-directory, and its profiles in COMPOSE_PROFILES.",
+        advice: "'deleted-routes', 'secret-files' or 'tasks' may apply to these routes and services, whose \
+            Compose file was not read. Name it with --project-directory, and its profiles in COMPOSE_PROFILES.",
         affects: |facts| facts.effects.not_compared.clone(),
     },
     Change {

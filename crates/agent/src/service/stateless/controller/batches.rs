@@ -1,0 +1,65 @@
+//! The reconcile loop's part in tasks with several instances. An instance that has ended is not replaced, and one that
+//! runs is stopped only for a command.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flocker_base::{ServiceId, StoreId};
+use flocker_gossip::model::{Availability, ServiceSpec};
+use flocker_records::lifecycle::tasks::{due_on, runs};
+
+use super::Controller;
+use crate::context::Context;
+use crate::context::placement::availability;
+use crate::state::stateless::LocalInstance;
+
+pub(super) fn is_drained(cx: &Context, node: StoreId) -> bool {
+    availability(&cx.map_view(), node) >= Availability::Drained
+}
+
+impl Controller {
+    /// Starts and stops what is due of a batch.
+    pub(super) fn act_on_batch(
+        &mut self,
+        spec: &ServiceSpec,
+        definition: u64,
+        counts: &BTreeMap<StoreId, u16>,
+        here: &[(ServiceId, LocalInstance)],
+    ) {
+        let cx = Arc::clone(&self.cx);
+        let view = cx.map_view();
+        let mut begun = runs(&view, spec);
+        begun.retain(|run| run.node == cx.me && run.code.is_none());
+        let share = usize::from(counts.get(&cx.me).copied().unwrap_or(0));
+        let mut count = here.len();
+        // One that is being created could not be stopped yet.
+        for (id, own) in here.iter().filter(|(_, own)| !own.is_being_created()) {
+            let is_surplus = count > share && !counts.is_empty();
+            // One without a mark began before the service was a task.
+            let must_stop =
+                begun.iter().find(|run| run.instance == *id).map_or(is_surplus, |run| {
+                    run.number >= spec.instances || (is_surplus && is_drained(&cx, cx.me))
+                });
+            if must_stop || own.definition != definition {
+                self.stop(spec.id, *id);
+                count -= 1;
+            }
+        }
+        // An instance that is ending has yet to lose its mark, and may have files for its successor.
+        if self.pace(spec).is_ending {
+            return;
+        }
+        begun.retain(|run| {
+            run.number < spec.instances && here.iter().all(|(id, _)| *id != run.instance)
+        });
+        // The start of such a run records that it was interrupted.
+        for run in begun {
+            self.start(spec, definition, counts, Some(run.number));
+        }
+        for number in due_on(&view, spec, cx.me, counts) {
+            if count < share && self.has_room() {
+                count += usize::from(self.start(spec, definition, counts, Some(number)).is_some());
+            }
+        }
+    }
+}
