@@ -222,7 +222,7 @@ impl Rollout<'_> {
                 "a node does not list its containers, so the result names the planned ones",
             );
         }
-        for next in &pending {
+        for next in pending {
             Box::pin(self.upgrade_with_record(next)).await.map_err(|error| ApiError {
                 message: format!("the upgrade stopped at {}: {}", next.node.name, error.message),
                 hint: if error.hint.is_empty() { RESUME.to_owned() } else { error.hint },
