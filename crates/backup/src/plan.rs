@@ -279,9 +279,21 @@ impl Input<'_> {
                     "job {} will run again, because the backup may lack its work",
                     service.name
                 ));
+                self.renew_dependencies(plan, service);
             } else if let Some(code) = code {
                 plan.exit_codes.insert(ids[&service.id], code);
                 plan.never_ready.extend((code != 0).then(|| service.name.clone()));
+            }
+        }
+    }
+
+    /// Makes a job wait for its dependencies, whose records say that they were ready before the restore.
+    fn renew_dependencies(&self, plan: &mut Plan, job: &ServiceSpec) {
+        for SavedService { spec, .. } in &mut plan.records.services {
+            let is_needed = job.options().depends_on.iter().any(|on| on.service == *unit(spec));
+            let old = self.current.services.iter().find(|old| old.spec.name == spec.name);
+            if let Some(old) = old.filter(|_| is_needed && !self.backups.is_empty()) {
+                spec.restarts = old.spec.restarts.wrapping_add(1);
             }
         }
     }

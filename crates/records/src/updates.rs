@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flocker_base::{ServiceId, StoreId, VolumeId, WallTime};
 use flocker_engine::Ended;
-use flocker_gossip::map::MapView;
+use flocker_gossip::map::{Annotation, MapView};
 use flocker_manifest::route::rules::Rules;
 use flocker_model::{
     FailureAction, Revision, RevisionSnapshot, ServiceProgress, ServiceSpec, Update, UpdatePolicy,
@@ -13,6 +13,7 @@ use flocker_model::{
 use flocker_replicate::Guid;
 
 use crate::instance::ExitTerms;
+use crate::lifecycle::tasks::{INTERRUPTED, Run};
 use crate::lifecycle::{self, Phase, revision, revision_in, tasks};
 use crate::{groups, saved_secrets, trials};
 
@@ -97,6 +98,32 @@ pub fn rolled_back<'a>(view: &'a MapView, service: &ServiceSpec) -> Option<(Upda
     let has_secrets = saved_secrets::of(view, service.id).all(|it| it.revision != previous.number);
     let restored = groups::restorable(view, &previous.spec, service)?;
     (has_secrets && is_same(&restored, service)).then_some((update, failure))
+}
+
+/// The marks that keep a task from starting again when the update that has stopped it is rolled back. An instance that
+/// the update has left running is not affected.
+pub fn marks_for_rollback(
+    view: &MapView,
+    (previous, failed): (&ServiceSpec, &ServiceSpec),
+    node: StoreId,
+) -> Vec<Annotation> {
+    if !tasks::is_task(view, previous) {
+        return Vec::new();
+    }
+    let restored = revision(previous);
+    // If only a secret has changed, the runs are those of the failed version.
+    let kept = if restored == revision(failed) { Vec::new() } else { tasks::runs(view, previous) };
+    let unmarked =
+        (0..previous.instances).filter(|number| kept.iter().all(|run| run.number != *number));
+    let run = |number| Run { node, number, instance: previous.id, code: Some(INTERRUPTED) };
+    unmarked.map(|number| run(number).mark(previous.id, restored)).collect()
+}
+
+/// Whether it is a task that the rollback of its update does not start again.
+pub fn stays_ended(view: &MapView, service: &ServiceSpec) -> bool {
+    rolled_back(view, service).is_some()
+        && tasks::is_task(view, service)
+        && tasks::runs(view, service).iter().any(|run| run.code == Some(INTERRUPTED))
 }
 
 /// The node and id of the stateless instance whose failure caused that rollback.

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use flocker_api::ApiError;
-use flocker_base::{ServiceId, VolumeId};
+use flocker_base::{Name, ServiceId, VolumeId};
 use flocker_gossip::model::ServiceSpec;
 use flocker_records::annotations::START_EMPTY;
 use flocker_records::lifecycle::tasks::{is_declared, is_task};
@@ -69,6 +69,11 @@ pub(super) fn facts(cx: &Context, volume: VolumeId, disrupts: impl Fn(ServiceId)
             .map(|it| it.name.clone()),
         claimant: None,
     }
+}
+
+/// A task that runs on the volume, and that a move would start again.
+pub fn running_task(cx: &Context, volume: VolumeId) -> Option<Name> {
+    facts(cx, volume, |_| false).task
 }
 
 /// Decides at once. It claims no turn, so a running member that needs one is an obstacle.

@@ -120,7 +120,13 @@ fn failures(
         let why = stored_failure(why);
         let data = trials::of_failure(view, service).and_then(|trial| trial.describe());
         let data = data.map(|clause| format!("; {clause}")).unwrap_or_default();
-        let text = format!("the update of service {} failed and {what}: {why}{data}", service.name);
+        let task = if updates::stays_ended(view, service) {
+            "; the previous version has no restart policy, and is not started again"
+        } else {
+            ""
+        };
+        let name = &service.name;
+        let text = format!("the update of service {name} failed and {what}: {why}{data}{task}");
         Some(((service.id, update.id), service, (kind, text)))
     })
 }
@@ -254,7 +260,7 @@ pub(crate) fn conclude(cx: &Context, id: ServiceId, update: Update, failure: Opt
     let is_stateless_failure = failure.is_some() && service.volume.is_none();
     let instance = is_stateless_failure.then(|| (cx.me, new_instance_id(cx, &view, service)));
     record.outcome = Some(UpdateOutcome { update: update.id, failure, instance });
-    let mut used = Vec::new();
+    let mut annotations = Vec::new();
     if let Some(revision) = updates::history(&view, id).last().filter(|_| rolls_back)
         && let Some(previous) = groups::restorable(&view, &revision.spec, service)
     {
@@ -265,10 +271,11 @@ pub(crate) fn conclude(cx: &Context, id: ServiceId, update: Update, failure: Opt
         edits.extend(secrets.into_iter().map(Edit::PutSecret));
         edits.push(Edit::Amend(Amendment::to(listed, &previous)));
         let saved = saved_secrets::of(&view, id).filter(|saved| saved.revision == revision.number);
-        used.extend(saved.map(|saved| saved.removal()));
+        annotations.extend(saved.map(|saved| saved.removal()));
+        annotations.extend(updates::marks_for_rollback(&view, (&previous, service), cx.me));
     }
     edits.push(Edit::PutProgress(Box::new(record)));
-    if let Err(error) = cx.map.edit_annotated(&edits, &used) {
+    if let Err(error) = cx.map.edit_annotated(&edits, &annotations) {
         return tracing::warn!(service = %service.name, %error, "cannot record the result of the update");
     }
     cx.services.update_failures.forget(id);
@@ -293,7 +300,7 @@ pub fn record_for(cx: &Context, amendment: &Amendment) -> Option<Edit> {
     };
     let can_return = old.volume_id() == new.volume_id()
         || capabilities::require(cx, Capability::VolumeChanges).is_ok();
-    // To return to a task would be to run it again.
+    // A declared task keeps what its new version has done, like a job.
     let works =
         !is_down && cx.phase(old) == Phase::Active && can_return && !is_declared(&view, old);
     updates::begin(&view, (old, &new), works, cx.clock.wall())

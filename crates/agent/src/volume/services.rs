@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
-use flocker_base::{Epoch, ServiceId, VolumeId};
+use flocker_base::{BootTime, Epoch, ServiceId, VolumeId};
 use flocker_engine::{Container, EngineError, Instance, Launch};
 use flocker_gossip::model::{ServiceSpec, VolumeSpec};
 use flocker_records::instance::limits::{self, STALLED_START, STOP_GRACE, WITH_VOLUME};
@@ -71,6 +71,34 @@ pub async fn stop_all(cx: &Context, volume: VolumeId, permit: &Permit) -> Result
     Ok(())
 }
 
+/// Since when the network stack that a service uses has been there: always, if it is its own.
+pub(super) fn network_since(cx: &Context, service: &ServiceSpec) -> Option<BootTime> {
+    let Some(owner) = &service.options().network_of else { return Some(BootTime::ZERO) };
+    let owner = cx.map_view().service_named(owner)?.spec.id;
+    cx.instances_of(service.volume_id()?).iter().find(|it| it.service == owner).map(|it| it.started)
+}
+
+/// Whether the network stack that an instance started with is still there.
+pub(super) fn has_network(cx: &Context, service: &ServiceSpec, instance: &Instance) -> bool {
+    network_since(cx, service).is_some_and(|since| since <= instance.started)
+}
+
+/// The tasks that may start again after this instance's stop. One that uses another service's network ends with that
+/// service, and starts again only if a command has stopped that. A crash is no command.
+fn repeatable(cx: &Context, instance: &Instance, next: Option<&ServiceSpec>) -> Vec<ServiceId> {
+    let services = cx.services_of(instance.volume);
+    let own = services.iter().find(|service| service.id == instance.service);
+    let is_asked = next.is_none_or(|next| !cx.is_current(next));
+    let lender = own.map(|own| &own.name).filter(|_| is_asked);
+    let borrows =
+        |other: &&ServiceSpec| lender.is_some() && other.options().network_of.as_ref() == lender;
+    let mut all = Vec::from_iter(services.iter().filter(borrows).map(|other| other.id));
+    if is_asked || next.is_some_and(|next| has_network(cx, next, instance)) {
+        all.push(instance.service);
+    }
+    all
+}
+
 /// Stops a service in good order: requests in flight finish, new ones wait. If the service is
 /// wanted otherwise, they go to it once it has started again; if it was removed, they are told.
 pub(super) async fn stop(
@@ -83,6 +111,7 @@ pub(super) async fn stop(
     // If it is to start again, its clients wait for that.
     let next = cx.active_with(instance.volume).into_iter().find(|it| it.id == service);
     let starts_again = next.is_some();
+    let repeatable = repeatable(cx, &instance, next.as_ref());
     if let Some(next) = next {
         let prepared = tokio::time::timeout(
             limits::PREPARE,
@@ -110,7 +139,9 @@ pub(super) async fn stop(
     cx.network.wake();
     let grace =
         cx.services.runs.stops.timeout(service, cx.now()).unwrap_or_else(|| grace(cx, service));
-    tasks::release(cx, service).await;
+    for task in repeatable {
+        tasks::release(cx, task).await;
+    }
     let stopping = cx.engine.stop(service, grace, permit);
     let (stopped, _) = sessions::watch_stop(cx, (service, grace), stopping).await;
     cx.refresh_routes();

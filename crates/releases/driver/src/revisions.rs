@@ -60,6 +60,9 @@ pub fn failed(view: &MapView, service: &ServiceSpec) -> Option<ApiError> {
     } else if next.is_empty() {
         next = format!("; to roll back: flocker rollback {name}");
     }
+    if updates::stays_ended(view, current) {
+        next = format!("{next}; to run the previous version: flocker service restart {name}");
+    }
     let hint = format!("see why: flocker service logs {name}{next}");
     Some(ApiError::internal(failure(view, service.id)?).hint(hint))
 }

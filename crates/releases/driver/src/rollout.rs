@@ -164,7 +164,10 @@ pub(crate) async fn wait_for_updates(
     };
     let view = cx.map_view();
     let current = wanted.iter().filter_map(|it| view.service(&it.id)).map(|it| it.spec.clone());
-    let restored: Vec<_> = current.filter(|it| updates::rolled_back(&view, it).is_some()).collect();
+    let returns = |service: &ServiceSpec| {
+        updates::rolled_back(&view, service).is_some() && !updates::stays_ended(&view, service)
+    };
+    let restored: Vec<_> = current.filter(returns).collect();
     let left = within.saturating_sub(cx.now().saturating_since(began)).min(RESTORE_TIMEOUT);
     match wait_until(cx, &restored, (left, Goal::Restored), progress).await {
         Ok(()) => Err(error),
@@ -215,7 +218,11 @@ pub async fn wait_until(
             drop(progress.try_send(Progress { step, text, state, elapsed_ms: millis(elapsed) }));
         };
         for (spec, _) in left.values().filter(|(spec, _)| !spec.stopped) {
-            lifecycle::check_can_start(cx, spec)?;
+            // The failure of an update says more than the end of the task that it has stopped.
+            lifecycle::check_can_start(cx, spec).map_err(|error| {
+                let failed = revisions::failed(&cx.map_view(), spec);
+                failed.filter(|_| goal == Goal::Updated).unwrap_or(error)
+            })?;
         }
         let (mut reasons, quoted) = reasons(cx, left.values().map(|(spec, _)| *spec)).await;
         if goal == Goal::Updated {

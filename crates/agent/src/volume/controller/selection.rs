@@ -21,6 +21,7 @@ use crate::state::runs::one_off::is_one_off;
 use crate::volume::group::{self, Focus, Member};
 use crate::volume::queue::Next;
 use crate::volume::reconcile::RunningInstance;
+use crate::volume::services::{has_network, network_since};
 
 /// The service that a volume's next step concerns.
 #[derive(Debug, Default)]
@@ -33,13 +34,6 @@ pub(super) struct Selected {
     pub(super) permit: Option<Permit>,
     /// Whether other services run with the volume too.
     pub(super) in_group: bool,
-}
-
-/// Since when the network stack that a service uses has been there: always, if it is its own.
-fn network_since(cx: &Context, service: &ServiceSpec) -> Option<BootTime> {
-    let Some(owner) = &service.options().network_of else { return Some(BootTime::ZERO) };
-    let owner = cx.map_view().service_named(owner)?.spec.id;
-    cx.instances_of(service.volume_id()?).iter().find(|it| it.service == owner).map(|it| it.started)
 }
 
 /// Without Docker, only another node can start the replacement, and it gets the volume only once nothing runs here.
@@ -67,9 +61,7 @@ fn stop_permit(cx: &Context, instance: &Instance, wanted: Option<&ServiceSpec>) 
     if wanted.is_some() && cx.engine.is_docker_stopped(instance.service) {
         return None;
     }
-    let has_network =
-        |it: &&ServiceSpec| network_since(cx, it).is_some_and(|since| since <= instance.started);
-    let Some(service) = wanted.filter(has_network) else {
+    let Some(service) = wanted.filter(|service| has_network(cx, service, instance)) else {
         return Some(Permit::always(Unconditional::Unwanted));
     };
     // An outdated one runs on until its replacement can start, its dependencies are met, and it has the turn.

@@ -14,6 +14,7 @@ use flocker_agent::context::placement::{
     attributes, availability, cluster, last_move, leaves_with_drain, record_move, trash_units,
     volume_rules,
 };
+use flocker_agent::service::gate::running_task;
 use flocker_agent::service::stateless::handover;
 use flocker_agent::service::turns::{consult, is_outdated};
 use flocker_agent::state::events::About;
@@ -177,6 +178,16 @@ fn start_one(
         unit.home = unit.home.filter(|it| is_steady(cx, *it));
         if let Some(why) = blocked.get(&before.volume) {
             note_failure(cx, &before, why.clone());
+            continue;
+        }
+        // The plan has named one restart of a task, and the attempt that failed has used it up.
+        let was_stopped = failures.get(&before.volume).is_some_and(|failure| failure.stops > 0);
+        if was_stopped && let Some(task) = running_task(cx, before.volume) {
+            let why = format!(
+                "a failed move has restarted {task}, which has no restart policy, so the next waits for its end; \
+                 to restart it once more: flocker move {task} --to NODE"
+            );
+            note_failure(cx, &before, why);
             continue;
         }
         if let Some(first) = cluster.goes_first(index) {

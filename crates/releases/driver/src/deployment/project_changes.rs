@@ -11,7 +11,7 @@ use flocker_gossip::map::MapView;
 use flocker_gossip::model::{ProjectSpec, UpdatePolicy};
 use flocker_plan::deploy::project::mounts::MountChange;
 use flocker_plan::deploy::project::set_of;
-use flocker_records::lifecycle::named;
+use flocker_records::lifecycle::{Phase, named, phase, tasks};
 use flocker_records::updates;
 use flocker_releases_core::definitions::owns;
 use flocker_releases_core::origins;
@@ -34,6 +34,23 @@ pub(super) fn mark_changes(
             _ => {}
         }
     }
+}
+
+/// A note for each running task that the plan changes.
+pub(super) fn task_notes(plan: &PlanReply, view: &MapView) -> Vec<String> {
+    let note = |line: &PlannedChange| {
+        let is_changed =
+            line.record == ChangedRecord::Service && line.change == ChangeKind::Changed;
+        let name = Name::new(line.name.as_str()).ok().filter(|_| is_changed)?;
+        let service = &view.service_named(&name)?.spec;
+        let is_running = !service.stopped && phase(view, service) == Phase::Active;
+        (is_running && !service.options().job && tasks::runs_once(view, service)).then(|| {
+            format!(
+                "service {name} has no restart policy: if its update fails, the previous version is not started again"
+            )
+        })
+    };
+    plan.changes.iter().filter_map(note).collect()
 }
 
 /// Adds the removals of the renamed services that the plan defines again.

@@ -38,6 +38,7 @@ use flocker_releases_core::target::present;
 use super::host_paths::{self, Scope};
 use super::project_changes::{
     add_fields, add_mounts, add_superseded, made, mark_changes, other_changes, planned_removal,
+    task_notes,
 };
 use super::project_images::{self, inspect};
 use super::project_release::Deployed;
@@ -427,6 +428,7 @@ async fn deploy_with(
     let others = other_changes(cx, &policies, &endpoints::network_changes(mesh, &record));
     let Some(op) = op else {
         let mut reply = services::plan(cx, &deployment, &rules, Some((&record, &history)))?;
+        notes.extend(task_notes(&reply, &cx.map_view()));
         add_fields(&mut reply, others);
         reply.changes.extend(ports);
         reply.warnings.extend(warnings);
