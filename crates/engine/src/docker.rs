@@ -101,6 +101,8 @@ pub mod label {
     pub const STORE: &str = "org.flocker.store";
     /// Set by the agent: a container gets the files of an exited one of its service with the same value.
     pub const LAYER: &str = "org.flocker.layer";
+    /// Set by the agent, as `REVISION/NUMBER`: a container does not get the files of another number of its revision.
+    pub const RUN: &str = "org.flocker.task-run";
     /// The service's name in the cluster.
     pub const NAME: &str = "org.flocker.name";
     /// Set by the agent: the name that the container takes once that is free.

@@ -60,9 +60,9 @@ pub(crate) fn revision_in(view: &MapView, service: &ServiceSpec) -> u64 {
     memoized_for(view, service, Revision, || revision(service))
 }
 
-/// The policy in force. A service with several instances is always restarted, unless it is a task.
+/// The policy in force. A server with several instances is always restarted, and so is one that is a member of a set.
 pub fn policy(view: &MapView, service: &ServiceSpec) -> RestartPolicy {
-    if service.instances > 1 && !tasks::is_task(view, service) {
+    if (service.instances > 1 || service.member.is_some()) && !tasks::may_end(view, service) {
         RestartPolicy::Always
     } else {
         service.options().restart
@@ -71,8 +71,8 @@ pub fn policy(view: &MapView, service: &ServiceSpec) -> RestartPolicy {
 
 /// The exit code of this revision, once all of its instances have ended.
 fn exit_code(view: &MapView, service: &ServiceSpec) -> Option<i32> {
-    // More instances may have been asked for since the record was written. A restored batch has only the record.
-    if tasks::is_batch(view, service) && !tasks::runs(view, service).is_empty() {
+    // More instances may have been asked for since the record was written. A restored batch has only the record at first.
+    if tasks::counts_runs(view, service) && !tasks::runs(view, service).is_empty() {
         return tasks::deciding_run(view, service)?.code;
     }
     let (exited, code) = view.progress(&service.id)?.spec.exited?;

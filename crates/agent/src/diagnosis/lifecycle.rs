@@ -5,7 +5,7 @@ use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::model::{Condition, Dependency, ServiceSpec};
 use flocker_placement::instances::{Site, shares};
 use flocker_plan::model::Decode as _;
-use flocker_records::lifecycle::tasks::{INTERRUPTED, instances_left, is_batch};
+use flocker_records::lifecycle::tasks::{INTERRUPTED, counts_runs, instances_left};
 use flocker_records::lifecycle::{
     Phase, awaited, effective, fallback, is_unhealthy, named, schedule,
 };
@@ -27,7 +27,7 @@ pub fn as_expected(cx: &Context, service: &ServiceSpec) -> ServiceSpec {
     };
     let instances = if service.options().global {
         u16::try_from(nodes()).unwrap_or(u16::MAX).max(1)
-    } else if is_batch(&cx.map_view(), service) && cx.is_active(service) {
+    } else if counts_runs(&cx.map_view(), service) && cx.is_active(service) {
         instances_left(&cx.map_view(), service).max(1)
     } else {
         service.instances

@@ -48,8 +48,8 @@ pub(crate) fn spawn(supervisor: &Supervisor, cx: &Arc<Context>) {
 
 struct Reporter {
     cx: Arc<Context>,
-    /// How often each service's revision has failed here.
-    failures: HashMap<ServiceId, (u64, u32)>,
+    /// How often each service's revision has failed here. Several instances count separately.
+    failures: HashMap<(ServiceId, Option<ServiceId>), (u64, u32)>,
     /// The instances whose exits are being recorded.
     recording: HashSet<ServiceId>,
     tasks: JoinSet<Exit>,
@@ -81,7 +81,8 @@ async fn record_starts(cx: Arc<Context>) -> anyhow::Result<()> {
         let (news, annotations) = look(&cx).await;
         update(&cx, news, annotations).await;
         let ended = tasks::ended_batches(&cx.map_view());
-        update(&cx, ended, Vec::new()).await;
+        let marks = tasks::missing_marks(&cx);
+        update(&cx, ended, marks).await;
         tokio::time::sleep(BATCH).await;
         tokio::select! {
             changed = map.changed() => changed?,
@@ -160,10 +161,11 @@ impl Reporter {
                 && spec.volume_id().is_none_or(|it| cx.holds(it) == Some(exit.epoch))
         };
         let Some(spec) = spec.filter(by_itself) else { return self.decided(&exit) };
-        self.failures.retain(|id, _| view.service(id).is_some());
+        self.failures.retain(|(id, _), _| view.service(id).is_some());
+        let key = (service, (spec.instances > 1).then_some(exit.service));
         let failures = self
             .failures
-            .remove(&service)
+            .remove(&key)
             .filter(|(of, _)| *of == revision)
             .map_or(0, |(_, count)| count);
         let code = updates::final_code(&view, &spec, exit.how, failures);
@@ -171,7 +173,7 @@ impl Reporter {
             super::updates::pass(&cx, &spec);
         }
         if code.is_none() {
-            self.failures.insert(service, (revision, failures.saturating_add(1)));
+            self.failures.insert(key, (revision, failures.saturating_add(1)));
             if exit.how == Ended::Unknown || !tasks::is_marked_here(&cx, service) {
                 return self.decided(&exit);
             }

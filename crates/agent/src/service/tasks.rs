@@ -12,11 +12,13 @@ use flocker_gossip::map::{Annotation, MapView};
 use flocker_gossip::model::{Availability, ServiceProgress, ServiceSpec};
 use flocker_records::annotations::TASK_RUN;
 use flocker_records::lifecycle::tasks::{
-    INTERRUPTED, Run, deciding_run, is_batch, is_task, may_be_starting_server, runs,
+    INTERRUPTED, Run, counts_runs, deciding_run, is_retried, is_task, may_be_starting_server,
+    may_end, runs, unmarked_runs,
 };
 use flocker_records::lifecycle::{effective, revision};
 
 use super::{progress, stateless};
+use crate::context::capabilities::{self, Capability};
 use crate::context::error::StepError;
 use crate::context::placement::availability;
 use crate::context::{Context, barrier, edits};
@@ -28,17 +30,38 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Time for another node to record an exit. It first waits for the task's writes to reach a replica.
 const RECORD_WAIT: Duration = Duration::from_secs(35);
 
+/// Release 0.5 restarts each of several instances, and leaves a drained node only once all the others are running.
+pub(crate) fn is_restarted_until_upgraded(cx: &Context, service: &ServiceSpec) -> bool {
+    service.instances > 1 && capabilities::require(cx, Capability::Keeping).is_err()
+}
+
+/// The number of an instance on this node. It exceeds the count of instances after a rolling update.
+fn number_of(cx: &Context, service: &ServiceSpec, instance: ServiceId) -> u16 {
+    let last = if service.instances > 1 { service.instances.saturating_mul(3) } else { 0 };
+    (0..=last).find(|place| id_of(cx.me, service.id, *place) == instance).unwrap_or(0)
+}
+
+/// The value of [`flocker_engine::docker::label::RUN`] for an instance without a volume.
+pub(crate) fn run_label(
+    cx: &Context,
+    service: &ServiceSpec,
+    instance: ServiceId,
+) -> Option<String> {
+    let applies = may_end(&cx.map_view(), service) && !is_restarted_until_upgraded(cx, service);
+    applies.then(|| format!("{:016x}/{}", revision(service), number_of(cx, service, instance)))
+}
+
 /// Whether this instance may start here now. The reachable nodes then know of a task's run.
 pub(crate) async fn begin(
     cx: &Context,
     service: &ServiceSpec,
     instance: ServiceId,
 ) -> Result<bool, StepError> {
-    if !is_task(&cx.map_view(), service) {
+    if !is_task(&cx.map_view(), service) || is_restarted_until_upgraded(cx, service) {
         return Ok(true);
     }
-    let number = (0..service.instances).find(|place| id_of(cx.me, service.id, *place) == instance);
-    let own = Run { node: cx.me, number: number.unwrap_or(0), instance, code: None };
+    let number = number_of(cx, service, instance);
+    let own = Run { node: cx.me, number, instance, code: None };
     // A command may have stopped it on another node just now.
     if earlier_run(cx, service, own.number).await.is_some() {
         Box::pin(barrier::catch_up(cx)).await;
@@ -77,7 +100,7 @@ fn is_due(cx: &Context, service: &ServiceSpec) -> bool {
 
 /// The removals of the marks that a running service has from before it was known to be a server.
 pub(super) fn marks_of_server(view: &MapView, service: &ServiceSpec) -> Vec<Annotation> {
-    let is_obsolete = !runs(view, service).is_empty() && !is_task(view, service);
+    let is_obsolete = !runs(view, service).is_empty() && !may_end(view, service);
     if is_obsolete { TASK_RUN.remove_under(view, &service.id) } else { Vec::new() }
 }
 
@@ -90,14 +113,19 @@ async fn earlier_run(cx: &Context, service: &ServiceSpec, number: u16) -> Option
     runs(&cx.map_view(), service).into_iter().find(|run| run.number == number && !is_here(run))
 }
 
+/// The removals of the marks of other revisions.
+fn outdated_marks(view: &MapView, service: &ServiceSpec) -> Vec<Annotation> {
+    let current = revision(service);
+    let keys = TASK_RUN.under(view, &service.id).map(|(key, _)| key);
+    let outdated = keys.filter(|(_, (marked, _))| *marked != current);
+    outdated.map(|key| TASK_RUN.remove(&(service.id, key))).collect()
+}
+
 /// Marks the run, and takes that back unless no other has its number. A volume's lease stands in for the majority.
 async fn claim(cx: &Context, service: &ServiceSpec, own: Run) -> Result<bool, StepError> {
-    let view = cx.map_view();
-    let current = revision(service);
-    let keys = TASK_RUN.under(&view, &service.id).map(|(key, _)| key);
-    let outdated = keys.filter(|(_, (marked, _))| *marked != current && is_due(cx, service));
-    let mut changes = Vec::from_iter(outdated.map(|key| TASK_RUN.remove(&(service.id, key))));
-    changes.push(own.mark(service.id, current));
+    let mut changes = outdated_marks(&cx.map_view(), service);
+    changes.retain(|_| is_due(cx, service));
+    changes.push(own.mark(service.id, revision(service)));
     edits::store(cx, changes).await.map_err(|error| StepError::Unfit(error.message))?;
     cx.until_map(|view| runs(view, service).contains(&own)).await;
     let is_known = barrier::reaches_half(cx).await || service.volume.is_some();
@@ -117,7 +145,9 @@ pub(crate) async fn after_start(
     instance: ServiceId,
     started: Option<&Instance>,
 ) {
-    if started.is_none_or(|it| it.address.port() != 0 && may_be_starting_server(service)) {
+    // Several instances keep their marks until one of them listens: only a mark holds an exit code.
+    let may_be_server = service.instances <= 1 && may_be_starting_server(service);
+    if started.is_none_or(|it| it.address.port() != 0 && may_be_server) {
         forget(cx, service.id, instance).await;
     }
 }
@@ -171,8 +201,24 @@ fn ended_with(service: &ServiceSpec, run: Run) -> ServiceProgress {
 /// The records of the batches whose instances have all ended. Any node writes them, because the last two instances may
 /// end at once.
 pub(super) fn ended_batches(view: &MapView) -> Vec<ServiceProgress> {
-    let batches = view.services().map(|listed| &listed.spec).filter(|spec| is_batch(view, spec));
+    let batches = view.services().map(|listed| &listed.spec).filter(|spec| counts_runs(view, spec));
     batches.filter_map(|spec| Some(ended_with(spec, deciding_run(view, spec)?))).collect()
+}
+
+/// The marks that recorded exits lack. With them, scaling up runs the additional instances and no others.
+pub(super) fn missing_marks(cx: &Context) -> Vec<Annotation> {
+    let view = cx.map_view();
+    let mut marks = Vec::new();
+    for spec in view.services().map(|listed| &listed.spec) {
+        let mut own = unmarked_runs(&view, spec);
+        own.retain(|run| run.node == cx.me);
+        // A task's are removed when it next starts.
+        if !own.is_empty() && is_retried(&view, spec) {
+            marks.extend(outdated_marks(&view, spec));
+        }
+        marks.extend(own.iter().map(|run| run.mark(spec.id, revision(spec))));
+    }
+    marks
 }
 
 /// Records an instance's last exit, which may be that of a server. Returns whether the map has the record.
@@ -185,7 +231,14 @@ pub(super) async fn record_end(
     let ended = Run { node, number: 0, instance, code: Some(code) };
     let is_open = |run: &Run| (run.node, run.instance, run.code) == (node, instance, None);
     let mark = |run: Run| Run { number: run.number, ..ended }.mark(service.id, revision(service));
-    let marks = runs(&cx.map_view(), service).into_iter().filter(is_open).map(mark).collect();
+    let open = runs(&cx.map_view(), service).into_iter().filter(is_open);
+    let mut marks = Vec::from_iter(open.map(mark));
+    let is_first_mark = service.instances > 1 && is_retried(&cx.map_view(), service);
+    if is_first_mark {
+        marks = outdated_marks(&cx.map_view(), service);
+        marks.retain(|_| is_due(cx, service));
+        marks.push(mark(Run { number: number_of(cx, service, instance), ..ended }));
+    }
     let mut record = ended_with(service, ended);
     if service.instances > 1 {
         record.exited = None;
@@ -193,7 +246,13 @@ pub(super) async fn record_end(
     }
     let is_stored = progress::update(cx, vec![record], marks).await;
     // A mark that is still shown without its code would be taken for an interruption.
-    cx.until_map(|view| !is_stored || !runs(view, service).iter().any(is_open)).await;
+    let is_shown = |view: &MapView| {
+        let all = runs(view, service);
+        let is_own = |run: &Run| run.instance == instance;
+        let is_missing = is_first_mark && !all.iter().any(is_own) && is_due(cx, service);
+        !all.iter().any(is_open) && !is_missing
+    };
+    cx.until_map(|view| !is_stored || is_shown(view)).await;
     is_stored
 }
 

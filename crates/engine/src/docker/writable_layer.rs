@@ -46,6 +46,9 @@ struct Record {
     /// The start that the container belongs to.
     start: String,
     saved: Option<PathBuf>,
+    /// The value of [`label::RUN`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    run: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -141,6 +144,17 @@ pub(crate) fn layer_key(launch: &Launch) -> Option<&str> {
     launch.container.as_ref()?.spec.options.label(label::LAYER)
 }
 
+pub(crate) fn run_of(launch: &Launch) -> Option<&str> {
+    launch.container.as_ref()?.spec.options.label(label::RUN)
+}
+
+/// Whether a layer that this run has used belongs to a sibling of the launch, and not to a predecessor.
+pub(crate) fn is_of_sibling(run: Option<&str>, launch: &Launch) -> bool {
+    let theirs = run.and_then(|run| run.split_once('/'));
+    let own = run_of(launch).and_then(|run| run.split_once('/'));
+    theirs.zip(own).is_some_and(|(theirs, own)| theirs.0 == own.0 && theirs.1 != own.1)
+}
+
 fn directory_of(order: &Order) -> PathBuf {
     let service = order.launch.one_of.map_or(order.launch.service, |one_of| one_of.service);
     order.layers.join(service.to_string())
@@ -191,10 +205,13 @@ pub(super) async fn restore(
         let directory = directory_of(order);
         let _lock = lock(&directory).await?;
         let fits = |record: &Record| {
-            record.key == key && (record.image == created.image || record.is_received())
+            record.key == key
+                && (record.image == created.image || record.is_received())
+                && !is_of_sibling(record.run.as_deref(), &order.launch)
         };
         let Some(mut record) = unused(&directory).into_iter().rfind(fits) else { return Ok(false) };
         record.image.clone_from(&created.image);
+        record.run = run_of(&order.launch).map(str::to_owned);
         let passed = record.pass_on(client, &created.id, &order.start).await;
         if passed.is_ok() && order.launch.one_of.is_none() {
             // An earlier visit of the service has left these.
@@ -237,6 +254,7 @@ pub(super) async fn register(order: &Order, id: &str, image: &str) -> Result<(),
         container: id.to_owned(),
         start: order.start.clone(),
         saved: None,
+        run: run_of(&order.launch).map(str::to_owned),
     };
     Ok(record.write().await?)
 }

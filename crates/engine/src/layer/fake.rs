@@ -11,7 +11,7 @@ use flocker_base::sync::locked;
 
 use super::{Layer, Layers};
 use crate::Launch;
-use crate::docker::writable_layer::layer_key;
+use crate::docker::writable_layer::{is_of_sibling, layer_key, run_of};
 
 /// See the module.
 #[derive(Debug)]
@@ -33,6 +33,7 @@ struct Record {
     key: String,
     instance: Option<ServiceId>,
     directory: PathBuf,
+    run: Option<String>,
 }
 
 impl FakeLayers {
@@ -48,14 +49,17 @@ impl FakeLayers {
         let service = launch.one_of.map_or(launch.service, |one_of| one_of.service);
         let mut state = locked(&self.state);
         let is_idle = |record: &Record| record.service == service && record.instance.is_none();
-        let found = state.records.iter().rposition(|record| is_idle(record) && record.key == key);
+        let found = state.records.iter().rposition(|record| {
+            is_idle(record) && record.key == key && !is_of_sibling(record.run.as_deref(), launch)
+        });
         let directory = match found {
             Some(index) => state.records.remove(index).directory,
             None => self.create(&mut state)?,
         };
         let instance = Some(launch.service);
         state.records.retain(|old| !is_idle(old) || (launch.one_of.is_some() && old.key == key));
-        state.records.push(Record { service, key: key.to_owned(), instance, directory });
+        let run = run_of(launch).map(str::to_owned);
+        state.records.push(Record { service, key: key.to_owned(), instance, directory, run });
         Ok(())
     }
 
@@ -109,7 +113,7 @@ impl Layers for FakeLayers {
     async fn adopt(&self, service: ServiceId, key: &str, staged: &Path) -> io::Result<()> {
         let directory = staged.with_extension("adopted");
         fs::rename(staged, &directory)?;
-        let record = Record { service, key: key.to_owned(), instance: None, directory };
+        let record = Record { service, key: key.to_owned(), instance: None, directory, run: None };
         locked(&self.state).records.push(record);
         Ok(())
     }

@@ -11,8 +11,8 @@ use super::service::Service;
 use super::translate::Definitions;
 use super::update::Update;
 use super::{name_of, service, update};
+use crate::read;
 use crate::yaml::Node;
-use crate::{ServiceDraft, read};
 
 /// What a service says about its lifecycle.
 #[derive(Default)]
@@ -147,9 +147,10 @@ pub(super) fn assign(
             lifecycle.restart.as_ref().filter(|(policy, ..)| *policy != RestartPolicy::Always);
         let port = draft.engine.container().and_then(|container| container.port);
         let is_server = port.is_some_and(|port| port != 0) || !routes.is_empty();
-        let is_batch = (is_job || !is_server) && may_be_batch(draft, lifecycle, is_job);
+        let is_scheduled = draft.engine.options().behaviour().schedule.is_some();
+        let may_end = is_single || ((is_job || !is_server) && !lifecycle.global && !is_scheduled);
         match &mut draft.engine {
-            EngineKind::Container(container) if is_single || is_batch => {
+            EngineKind::Container(container) if may_end => {
                 container.options.restart = match (&lifecycle.restart, is_job) {
                     (Some((RestartPolicy::Always, ..)), true) => RestartPolicy::OnFailure(None),
                     (Some((policy, ..)), _) => *policy,
@@ -162,8 +163,7 @@ pub(super) fn assign(
                 container.port = container.port.or(is_job.then_some(0));
             }
             _ if is_job => {
-                let hint = "give it an 'image' and no 'mode: global'; with a volume, a schedule or a \
-                    restart policy it cannot have 'replicas'";
+                let hint = "give it an 'image' and no 'mode: global'; with a schedule it cannot have 'replicas'";
                 log.refuse(*line, path, "a job is a container that runs once", hint);
             }
             _ => {
@@ -195,22 +195,6 @@ pub(super) fn assign(
         }
     }
     check_cycles(lifecycles, log);
-}
-
-/// Whether several instances of it may run once each. Any others are always restarted.
-fn may_be_batch(draft: &ServiceDraft, lifecycle: &Lifecycle, is_job: bool) -> bool {
-    let Some(container) = draft.engine.container() else { return false };
-    let options = &container.options;
-    let has_volume = draft.volume.is_some()
-        || options.mounts.iter().any(|mount| mount.part().is_some())
-        || options.pinned
-        || options.behaviour().schedule.is_some();
-    let has_command = !draft.command.is_empty() || container.entrypoint.is_some();
-    let runs_once = match &lifecycle.restart {
-        Some((policy, ..)) => *policy == RestartPolicy::Never,
-        None => is_job || has_command,
-    };
-    runs_once && !has_volume && !lifecycle.global
 }
 
 /// The services that are declared as jobs, or whose completion another awaits.

@@ -519,7 +519,10 @@ fn what_cannot_be_honoured_is_refused_with_advice() {
         ("networks: {default: {mac_address: '2:0:0:0:0:1'}}", "static addresses are not supported"),
         ("restart: sometimes", "not a restart policy"),
         ("depends_on: [a]", "cycle: a -> a"),
-        ("deploy: {mode: replicated-job, replicas: 2}, restart: on-failure", "runs once"),
+        (
+            "deploy: {mode: replicated-job, replicas: 2}, x-flocker: {schedule: '* * * * *'}",
+            "runs once",
+        ),
         ("deploy: {mode: global}, volumes: ['v:/a']", "a global service"),
         ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "a different value"),
         ("scale: 2, deploy: {replicas: 3}", "a different value"),

@@ -56,6 +56,8 @@ pub struct Mesh {
     pub projects: Vec<ProjectSpec>,
     /// A node that runs services and cannot read container options, if there is one.
     pub old_node: Option<Name>,
+    /// The names of the services that are known to be servers.
+    pub servers: BTreeSet<Name>,
 }
 
 /// How much of the mesh a deployment may touch.

@@ -26,7 +26,6 @@ pub fn is_task(view: &MapView, service: &ServiceSpec) -> bool {
     let has_policy = !matches!(policy, RestartPolicy::Never | RestartPolicy::Unset);
     !(has_policy
         || service.options().is_one_off_only()
-        || (service.instances > 1 && may_be_starting_server(service))
         || (!service.options().job && takes_requests(view, service))
         || (policy == RestartPolicy::Unset && is_meant_to_stay_up(view, service)))
 }
@@ -34,6 +33,23 @@ pub fn is_task(view: &MapView, service: &ServiceSpec) -> bool {
 /// Whether it is a task with several instances.
 pub fn is_batch(view: &MapView, service: &ServiceSpec) -> bool {
     service.instances > 1 && is_task(view, service)
+}
+
+/// Whether it has `restart: on-failure`, and is no server. Its runs are marked only once they have ended for good.
+pub fn is_retried(view: &MapView, service: &ServiceSpec) -> bool {
+    matches!(service.options().restart, RestartPolicy::OnFailure(_))
+        && !service.options().is_one_off_only()
+        && (service.options().job || !takes_requests(view, service))
+}
+
+/// Whether an exit may be the last of one of its instances, however many it has.
+pub fn may_end(view: &MapView, service: &ServiceSpec) -> bool {
+    is_task(view, service) || is_retried(view, service)
+}
+
+/// Whether it has several instances, each of which ends by itself.
+pub fn counts_runs(view: &MapView, service: &ServiceSpec) -> bool {
+    service.instances > 1 && may_end(view, service)
 }
 
 /// Whether it is a task whose file says `restart: "no"`, or a job. No command repeats it as a side effect.
@@ -63,7 +79,7 @@ fn is_meant_to_stay_up(view: &MapView, service: &ServiceSpec) -> bool {
         || view.services().any(|other| other.options().depends_on.iter().any(needs_it))
 }
 
-/// The run of one instance.
+/// The run of one instance. Only a task's numbers are unique in the cluster: a retried service has its own on each node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub node: StoreId,
@@ -92,7 +108,9 @@ pub fn runs(view: &MapView, service: &ServiceSpec) -> Vec<Run> {
 /// Those runs whose instances are still wanted.
 fn wanted_runs(view: &MapView, service: &ServiceSpec) -> Vec<Run> {
     let mut all = runs(view, service);
-    all.retain(|run| run.number < service.instances);
+    if !is_retried(view, service) {
+        all.retain(|run| run.number < service.instances);
+    }
     all
 }
 
@@ -100,8 +118,10 @@ fn wanted_runs(view: &MapView, service: &ServiceSpec) -> Vec<Run> {
 pub fn instances_left(view: &MapView, service: &ServiceSpec) -> u16 {
     let runs = wanted_runs(view, service);
     let ended = runs.iter().filter(|run| run.code.is_some());
-    let numbers: BTreeSet<u16> = ended.map(|run| run.number).collect();
-    service.instances - u16::try_from(numbers.len()).unwrap_or(service.instances)
+    let is_numbered_by_node = is_retried(view, service);
+    let key = |run: &Run| (is_numbered_by_node.then_some(run.node), run.number);
+    let count = ended.map(key).collect::<BTreeSet<_>>().len();
+    service.instances.saturating_sub(u16::try_from(count).unwrap_or(u16::MAX))
 }
 
 /// Once all instances have ended, the run that gives the service its exit code: the first that has failed, if any has.
@@ -128,6 +148,49 @@ pub fn due_on(
     let taken: BTreeSet<u16> = runs.iter().map(|run| run.number).collect();
     let free = (0..service.instances).filter(|number| !taken.contains(number));
     free.skip(earlier).take(own).collect()
+}
+
+/// The shares of a retried service without the instances that have ended, given by their nodes. Those beyond their
+/// node's share, as on a lost node, count against the others' shares: first where no running instance has to stop.
+pub fn remaining_shares(
+    shares: &BTreeMap<StoreId, u16>,
+    ended: impl IntoIterator<Item = StoreId>,
+    running: impl Fn(StoreId) -> u16,
+) -> BTreeMap<StoreId, u16> {
+    let mut left = shares.clone();
+    let mut excess = 0_u16;
+    for node in ended {
+        match left.get_mut(&node).filter(|share| **share > 0) {
+            Some(share) => *share -= 1,
+            None => excess = excess.saturating_add(1),
+        }
+    }
+    for may_stop in [false, true] {
+        for (node, share) in &mut left {
+            let kept = if may_stop { 0 } else { running(*node) };
+            let taken = share.saturating_sub(kept).min(excess);
+            *share -= taken;
+            excess -= taken;
+        }
+    }
+    left.retain(|_, share| *share > 0);
+    left
+}
+
+/// The runs of a service whose exit is recorded without them, as by release 0.5 or a restore.
+pub fn unmarked_runs(view: &MapView, service: &ServiceSpec) -> Vec<Run> {
+    let record = progress(view, service.id);
+    let Some((revision, code)) = record.exited else { return Vec::new() };
+    let is_due = service.volume.is_none()
+        && revision == revision_in(view, service)
+        && may_end(view, service)
+        && runs(view, service).is_empty();
+    // All nodes must agree on the one that writes the marks.
+    let present = view.nodes().filter(|node| !node.spec.removed).map(|node| node.spec.store);
+    let node = present.min_by_key(|node| (Some(*node) != record.node, *node));
+    let Some(node) = node.filter(|_| is_due) else { return Vec::new() };
+    let run = |number| Run { node, number, instance: service.id, code: Some(code) };
+    (0..service.instances).map(run).collect()
 }
 
 /// The exit code with which a copy of this service is to stay down, so that it does not repeat its work.

@@ -60,17 +60,18 @@ pub fn effects(view: &MapView, question: &Question) -> Effects {
 /// Whether 0.5.0 restarted it after an error or an interruption, and this release does not.
 fn loses_restarts(view: &MapView, service: &ServiceSpec) -> bool {
     tasks::is_task(view, service)
+        || tasks::counts_runs(view, service)
         || (lifecycle::policy(view, service) == RestartPolicy::Unset
             && !lifecycle::takes_requests(view, service))
 }
 
-/// Whether it is a task with several instances once it is deployed with this policy.
+/// Whether it has several instances, which may end once it is deployed with this policy.
 fn becomes_batch(view: &MapView, service: &ServiceSpec, policy: RestartPolicy) -> bool {
     let mut deployed = service.clone();
     if let Some(options) = deployed.engine.options_mut() {
         options.restart = policy;
     }
-    tasks::is_batch(view, &deployed)
+    (service.instances > 1 || service.member.is_some()) && tasks::may_end(view, &deployed)
 }
 
 fn is_from_file(route: &Route) -> bool {

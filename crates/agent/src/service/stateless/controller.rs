@@ -69,6 +69,8 @@ struct Controller {
     /// Failures of services, and of peers to answer.
     failed: HashMap<ServiceId, Retry>,
     silent: HashMap<StoreId, Retry>,
+    /// The exited instances of retried services. The next attempt has the same id, and so its files and its failures.
+    retries: BTreeMap<ServiceId, ServiceId>,
     /// Since when an image is missing, and until when others are to run the service.
     lacking: HashMap<ServiceId, BootTime>,
     unable: HashMap<ServiceId, BootTime>,
@@ -103,6 +105,7 @@ async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
         leases: SingletonLeases::new(&cx),
         failed: HashMap::new(),
         silent: HashMap::new(),
+        retries: BTreeMap::new(),
         lacking: HashMap::new(),
         unable: HashMap::new(),
         layout: Layout::default(),
@@ -142,6 +145,7 @@ impl Controller {
         let many = view.services().filter(|s| s.spec.volume.is_none()).cloned().collect::<Vec<_>>();
         let settled = self.place(&view);
         self.targets.retain(|id, _| view.service(id).is_some());
+        self.retries.retain(|_, id| view.service(id).is_some_and(|it| it.spec.instances > 1));
         let homes = settled.then(|| self.homes(&view, &many));
         self.leases.look(&view, homes.as_ref());
         let own = self.own();
@@ -285,9 +289,14 @@ impl Controller {
         settled: bool,
     ) {
         let (cx, now) = (Arc::clone(&self.cx), self.cx.now());
-        if settled && lifecycle::tasks::is_batch(&cx.map_view(), spec) {
+        let is_upgraded = !tasks::is_restarted_until_upgraded(&cx, spec);
+        if settled && is_upgraded && lifecycle::tasks::is_batch(&cx.map_view(), spec) {
             return self.act_on_batch(spec, *definition, counts, here);
         }
+        // Before the shares: an exit is in the map before it counts as decided.
+        let is_undecided = self.is_undecided(spec.id);
+        let remaining = self.remaining_shares(spec, *definition, counts, here.len());
+        let counts = remaining.as_ref().unwrap_or(&**counts);
         if !settled || (here.is_empty() && !counts.contains_key(&cx.me)) {
             return;
         }
@@ -338,6 +347,7 @@ impl Controller {
                         return;
                     }
                 }
+                Some(Act::Start) if is_undecided => return,
                 Some(Act::Start) => {
                     let Some(id) = self.start(spec, *definition, counts, None) else { return };
                     own.push(reconcile::Own { id, current: true, ready: false, hopeless: false });
@@ -397,6 +407,12 @@ impl Controller {
         counts.keys().map(|store| (*store, of(store))).collect()
     }
 
+    fn is_undecided(&self, service: ServiceId) -> bool {
+        let services = &self.cx.services;
+        let here: Vec<ServiceId> = locked(&services.stateless.state).own.keys().copied().collect();
+        services.runs.is_undecided(service, |id| here.contains(&id))
+    }
+
     fn can_start(&self, spec: &ServiceSpec) -> bool {
         self.cx.docker.can_run(spec)
             && self.cx.images.suffice_for(spec)
@@ -416,10 +432,8 @@ impl Controller {
         if self.failed.get(&spec.id).is_some_and(|retry| now < retry.at) {
             return None;
         }
-        let here: Vec<ServiceId> =
-            locked(&cx.services.stateless.state).own.keys().copied().collect();
         // In this order: an exit is in the map before it counts as decided.
-        if cx.services.runs.is_undecided(spec.id, |id| here.contains(&id)) || !cx.is_active(spec) {
+        if self.is_undecided(spec.id) || !cx.is_active(spec) {
             return None;
         }
         if !cx.images.suffice_for(spec) {
@@ -439,18 +453,27 @@ impl Controller {
             // This is no retry, and whatever has delayed it is over.
             cx.events.resolve_failures(spec.id);
         }
+        let ended = batches::ended_retries(cx, spec);
         let id = {
             let mut state = locked(&cx.services.stateless.state);
             let places = number.map_or(0..=u16::MAX, |number| number..=number);
-            let mut ids = places.map(|place| state::stateless::id_of(cx.me, spec.id, place));
-            let id = ids.find(|id| !state.own.contains_key(id))?;
+            let ids = places.map(|place| state::stateless::id_of(cx.me, spec.id, place));
+            let retries =
+                self.retries.iter().filter(|(_, service)| **service == spec.id && number.is_none());
+            let id = retries.map(|(id, _)| *id).chain(ids).find(|id| {
+                !state.own.contains_key(id) && ended.iter().all(|run| run.instance != *id)
+            })?;
+            self.retries.remove(&id);
             let planned = LocalInstance::new(spec.id, definition, now);
             state.own.insert(id, LocalInstance { awaits_layer: true, ..planned });
             id
         };
         let mut donors = self.donors(spec, counts);
-        // Only a drain moves an instance of a batch.
-        donors.retain(|(node, _)| number.is_none() || batches::is_drained(cx, *node));
+        // Only a drain moves an instance of a batch, or the files of one that has ended.
+        donors.retain(|(node, _)| {
+            (number.is_none() && ended.iter().all(|run| run.node != *node))
+                || batches::is_drained(cx, *node)
+        });
         let (cx, spec) = (Arc::clone(cx), spec.clone());
         self.steps.spawn_boxed(async move {
             (spec.id, id, layers::start_with_layer(&cx, id, &spec, &donors).await)

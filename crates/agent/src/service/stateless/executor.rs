@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, ServiceId, VolumeId};
+use flocker_engine::docker::label;
 use flocker_engine::{Container, EngineError, Launch, OneOf};
 use flocker_gossip::model::ServiceSpec;
 use flocker_model::DrainOptions;
@@ -47,6 +48,7 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
     let mut container = lifecycle::container(&view, &service).map_err(StepError::Unfit)?;
     if let Some(container) = &mut container {
         networks::name_replica(container, &service, id);
+        container.options.set_label(label::RUN, tasks::run_label(cx, &service, id));
     }
     let volume = if singleton::needs_lease(&cx.map_view(), service.id) {
         let lease = singleton::valid_lease(cx, service.id);
@@ -58,7 +60,9 @@ pub async fn start(cx: &Context, id: ServiceId, service: ServiceSpec) -> Result<
         locked(&cx.services.stateless.state).own.remove(&id);
         return Ok(());
     }
-    cx.services.runs.begin(&cx.map_view(), id, &service);
+    if !tasks::is_restarted_until_upgraded(cx, &service) {
+        cx.services.runs.begin(&cx.map_view(), id, &service);
+    }
     let launch = Launch {
         service: id,
         name: service.name.clone(),

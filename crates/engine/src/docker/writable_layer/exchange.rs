@@ -110,6 +110,7 @@ impl<'a> ServiceLayers<'a> {
             container: name.to_string_lossy().into_owned(),
             start: String::new(),
             saved: Some(saved.clone()),
+            run: None,
         };
         let _lock = lock(&self.directory).await?;
         record.write().await?;

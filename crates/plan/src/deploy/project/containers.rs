@@ -61,10 +61,19 @@ impl Resolver<'_> {
                     && !old.options().setup().plain
                     && adoption::same_command(draft, old)
             });
+            // A server with several instances is restarted under any policy, so it is not replaced to store another.
+            let stays_server = draft.instances > Some(1)
+                && !draft.engine.options().job
+                && old.is_some_and(|old| {
+                    old.options().restart == RestartPolicy::Always
+                        && self.mesh.servers.contains(&old.name)
+                        && adoption::same_command(draft, old)
+                });
             self.keep_behaviour(draft, old);
             let Some(options) = draft.engine.options_mut() else { continue };
-            if options.restart == RestartPolicy::Unset
-                && (as_before || self.mesh.old_node.is_some())
+            if stays_server
+                || (options.restart == RestartPolicy::Unset
+                    && (as_before || self.mesh.old_node.is_some()))
             {
                 options.restart = RestartPolicy::Always;
             }

@@ -30,6 +30,7 @@ use flocker_plan::deploy::project::{
 use flocker_plan::deploy::{mounts_whole, volume_changes};
 use flocker_plan::model::Decode as _;
 use flocker_records::annotations::PROJECT;
+use flocker_records::lifecycle::takes_requests;
 use flocker_records::lifecycle::{named, schedule};
 use flocker_records::projects;
 use flocker_releases_core::origins;
@@ -73,7 +74,10 @@ pub(super) fn mesh(cx: &Context, keeps: impl Fn(&Name) -> bool) -> Mesh {
         }
     }
     let secrets = view.secrets().map(|it| it.spec.name.clone()).collect();
-    Mesh { existing, secrets, projects, old_node: old_node(cx) }
+    let servers =
+        view.services().map(|listed| &listed.spec).filter(|spec| takes_requests(&view, spec));
+    let servers = servers.map(|spec| spec.name.clone()).collect();
+    Mesh { existing, secrets, projects, old_node: old_node(cx), servers }
 }
 
 pub fn names(cx: &Context) -> ClusterNames {

@@ -1,23 +1,55 @@
 //! The reconcile loop's part in tasks with several instances. An instance that has ended is not replaced, and one that
-//! runs is stopped only for a command.
+//! runs is stopped only for a command. With `restart: on-failure`, the instances that have not ended are ordinary ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flocker_base::{ServiceId, StoreId};
 use flocker_gossip::model::{Availability, ServiceSpec};
-use flocker_records::lifecycle::tasks::{due_on, runs};
+use flocker_records::lifecycle::tasks::{Run, due_on, is_retried, remaining_shares, runs};
 
 use super::Controller;
 use crate::context::Context;
 use crate::context::placement::availability;
+use crate::service::tasks::is_restarted_until_upgraded;
 use crate::state::stateless::LocalInstance;
 
 pub(super) fn is_drained(cx: &Context, node: StoreId) -> bool {
     availability(&cx.map_view(), node) >= Availability::Drained
 }
 
+/// The runs of a service with several instances and `restart: on-failure` that have ended for good.
+pub(super) fn ended_retries(cx: &Context, spec: &ServiceSpec) -> Vec<Run> {
+    let view = cx.map_view();
+    let applies =
+        spec.instances > 1 && is_retried(&view, spec) && !is_restarted_until_upgraded(cx, spec);
+    if applies { runs(&view, spec) } else { Vec::new() }
+}
+
 impl Controller {
+    /// The shares without those runs, if there are any.
+    pub(super) fn remaining_shares(
+        &self,
+        spec: &ServiceSpec,
+        definition: u64,
+        counts: &BTreeMap<StoreId, u16>,
+        here: usize,
+    ) -> Option<BTreeMap<StoreId, u16>> {
+        let ended = ended_retries(&self.cx, spec);
+        if ended.is_empty() {
+            return None;
+        }
+        let others = self.others(spec.id, definition, counts);
+        let running = |node: StoreId| {
+            if node == self.cx.me {
+                u16::try_from(here).unwrap_or(u16::MAX)
+            } else {
+                others.get(&node).map_or(0, |other| other.all)
+            }
+        };
+        Some(remaining_shares(counts, ended.iter().map(|run| run.node), running))
+    }
+
     /// Starts and stops what is due of a batch.
     pub(super) fn act_on_batch(
         &mut self,

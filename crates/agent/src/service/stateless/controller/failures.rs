@@ -8,7 +8,7 @@ use flocker_base::sync::locked;
 use flocker_engine::Exit;
 use flocker_plan::model::Decode as _;
 use flocker_records::instance::limits::{self, STATELESS};
-use flocker_records::lifecycle::tasks::is_batch;
+use flocker_records::lifecycle::tasks::{is_batch, is_retried};
 use flocker_records::{local_data, updates};
 
 use super::Controller;
@@ -75,6 +75,9 @@ impl Controller {
         let current =
             view.service(&own.service).filter(|it| definition(&view, &it.spec) == own.definition);
         if let Some(service) = current.filter(|_| !completes) {
+            if is_retried(&view, &service.spec) {
+                self.retries.insert(exit.service, own.service);
+            }
             cx.services.update_failures.exited(&view, &service.spec, &why);
             let unchanged_for = cx.now().saturating_since(own.since);
             let crash = Crash {
