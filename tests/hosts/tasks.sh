@@ -42,3 +42,18 @@ equal "the rollback has not run the script" 1 "$(rows)"
 
 flocker service restart import
 check "a restart does" soon 30 has_rows 2
+
+setup flocker deploy - --project-name tunnel <<'YAML'
+x-base: &base
+  image: busybox:debian
+  stop_grace_period: 200ms
+  deploy: {placement: {constraints: [node.hostname == host-1]}}
+services:
+  vpn: {<<: *base, command: [sleep, '9999'], restart: always}
+  upload: {<<: *base, command: [sleep, '9999'], network_mode: 'service:vpn'}
+YAML
+setup soon 60 in_state upload running
+crashed=$(container vpn)
+setup on 1 docker kill "$crashed"
+check "a service that has crashed restarts" soon 40 is_replaced vpn "$crashed"
+check "the task in its network does not" soon 40 in_state upload failed

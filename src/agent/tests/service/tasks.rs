@@ -20,6 +20,8 @@ use crate::agent::wiring::testing::{TestCluster, TestNode, eventually, name};
 use crate::api::{Destination, MoveRequest, Operations as _, ServiceRequest, ServiceState};
 use crate::engine::Engine as _;
 
+mod side_effects;
+
 /// Long enough for any restart that would happen.
 const QUIET: Duration = Duration::from_secs(40);
 const DATA: &str = "volumes: ['data:/data'],";

@@ -371,6 +371,35 @@ async fn a_restore_of_data_from_a_failed_migration_names_the_earlier_one_and_run
 }
 
 #[tokio::test]
+async fn a_migration_that_a_restore_repeats_waits_for_the_restored_database() {
+    let file = |tag| {
+        with_migration(tag)
+            .replace("    image: db\n", "    image: db\n    healthcheck: {test: probe}\n")
+            .replace("depends_on: [db]}", "depends_on: {db: {condition: service_healthy}}}")
+    };
+    let cluster = unscheduled(&["test"], SHOP).await;
+    for (tag, code) in [(1, 0), (2, 1)] {
+        cluster.up(&file(tag)).await;
+        migrate(&cluster, code).await;
+    }
+    back_up(&cluster, project()).await;
+    let engine = &cluster.nodes[0].engine;
+    let before = cluster.running("db").await.1.pid;
+    let start_slowly = async {
+        let is_stopped = async || cluster.instances("db").await.is_empty().then_some(());
+        eventually("the database is stopped", is_stopped).await;
+        engine.set_starting(true);
+        assert_ne!(cluster.running("db").await.1.pid, before);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert!(cluster.instances("migrate").await.is_empty());
+        engine.set_starting(false);
+        migrate(&cluster, 0).await;
+    };
+    let asked = replace();
+    tokio::join!(restore(&cluster, &asked), start_slowly).0.unwrap();
+}
+
+#[tokio::test]
 async fn definitions_that_are_newer_than_the_data_do_not_vouch_for_a_migration() {
     let cluster = unscheduled(&["test"], SHOP).await;
     cluster.up(&with_migration(1)).await;
