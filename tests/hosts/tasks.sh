@@ -57,3 +57,24 @@ crashed=$(container vpn)
 setup on 1 docker kill "$crashed"
 check "a service that has crashed restarts" soon 40 is_replaced vpn "$crashed"
 check "the task in its network does not" soon 40 in_state upload failed
+
+# An instance that finds another's file exits with 9, and each needs a second attempt.
+setup flocker deploy - --project-name several <<'YAML'
+x-base: &base
+  image: busybox:debian
+  scale: 2
+  deploy: {placement: {constraints: [node.hostname == host-1]}}
+services:
+  retried:
+    <<: *base
+    restart: on-failure:1
+    command: [sh, -c, 'test -e /done && exit 9; test -e /tried && touch /done && exit 0; touch /tried; exit 1']
+  limited: {<<: *base, restart: 'on-failure:1', command: ['false']}
+  member: {<<: *base, command: ['true'], volumes: [/data]}
+YAML
+has_ends() { [ "$(on 1 flocker events | grep -c "instance of $1 exited with code $2")" = "$3" ]; }
+check "each instance is retried on its own files until it succeeds" soon 60 in_state retried completed
+check "attempts are limited" soon 60 in_state limited failed
+for member in member-1 member-2; do check "$member of a set ends" soon 60 in_state "$member" completed; done
+setup flocker service scale retried 3
+check "an added instance starts without the files of the others" soon 60 has_ends retried 0 3

@@ -205,3 +205,34 @@ pub fn outcome(view: &MapView, service: &ServiceSpec) -> Option<i32> {
     };
     (!service.options().is_one_off_only() && (code == 0 || is_task(view, service))).then_some(code)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ended_instances_leave_the_shares_without_stopping_those_that_run() {
+        let nodes = [1, 2, 3].map(|byte| StoreId::from_bytes([byte; 16]));
+        for (shares, ended, running, expected) in [
+            ([2, 1, 1], &[0][..], [1, 1, 1], [1, 1, 1]),
+            ([1, 1, 1], &[1, 2], [1, 0, 0], [1, 0, 0]),
+            // The first node is lost, with one instance that had ended and one that had not.
+            ([0, 2, 2], &[0], [0, 1, 1], [0, 1, 2]),
+            ([0, 2, 2], &[0], [0, 2, 1], [0, 2, 1]),
+            // Scaled down.
+            ([0, 1, 1], &[0], [0, 1, 1], [0, 0, 1]),
+            ([1, 0, 0], &[0, 1, 2], [0, 0, 0], [0, 0, 0]),
+        ] {
+            let by_node = |counts: [u16; 3]| -> BTreeMap<StoreId, u16> {
+                nodes.into_iter().zip(counts).filter(|(_, count)| *count > 0).collect()
+            };
+            let running = by_node(running);
+            let left = remaining_shares(
+                &by_node(shares),
+                ended.iter().map(|index: &usize| nodes[*index]),
+                |node| running.get(&node).copied().unwrap_or(0),
+            );
+            assert_eq!(left, by_node(expected), "{shares:?} {ended:?}");
+        }
+    }
+}

@@ -21,7 +21,7 @@ use crate::api::{ApiError, CloneSource, DownRequest, ErrorCode, Operations as _,
 
 const NETWORK: Restrictions = Restrictions { network: true, schedules: false };
 const SCHEDULES: Restrictions = Restrictions { network: false, schedules: true };
-const APP: &str = "services: {db: {image: db, command: [v1], volumes: ['data:/data']}, web: {image: web, deploy: {replicas: 2}}}\nvolumes: {data: }";
+const APP: &str = "services: {db: {image: db, command: [v1], volumes: ['data:/data']}, web: {image: web, restart: always, deploy: {replicas: 2}}}\nvolumes: {data: }";
 
 async fn deploy_isolated(cluster: &TestCluster, file: &str) -> Result<(), ApiError> {
     let deploying = cluster.try_up_as("test", file, |request| {

@@ -409,7 +409,8 @@ async fn the_plan_names_the_services_that_will_differ_from_docker_compose() {
     let file = "services:
   same: {image: a, restart: always, volumes: [/data]}
   unset: {image: a, volumes: [/data]}
-  pair: {image: a, restart: on-failure, deploy: {replicas: 2}}
+  pair: {image: a, restart: on-failure, expose: [1], deploy: {replicas: 2}}
+  retried: {image: a, restart: on-failure, deploy: {replicas: 2}}
   batch: {image: a, restart: 'no', deploy: {replicas: 2}}
   checked: {image: a, restart: always, volumes: [/data], healthcheck: {test: 'true'}}
   worker: {image: a, restart: always}";

@@ -1,10 +1,14 @@
-//! Each instance of a task with several instances runs once.
+//! The restart policy applies to each of several instances, unless they are a server's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flocker_base::ServiceId;
+use flocker_gossip::map::Edit;
+use flocker_gossip::membership::Liveness;
+use flocker_gossip::model::ServiceProgress;
 use flocker_protocol::upgrade::{ProjectFile, Question};
+use flocker_records::annotations::TASK_RUN;
 use flocker_records::lifecycle::tasks::INTERRUPTED;
 use flocker_records::lifecycle::{Phase, progress, revision};
 use flocker_releases_core::upgrade::effects;
@@ -206,4 +210,135 @@ async fn the_dry_run_of_an_upgrade_names_a_batch_by_its_file() {
         let tasks = found(vec![ProjectFile::from(project)]).tasks;
         assert_eq!(tasks.contains("batch"), is_named, "{keys}");
     }
+}
+
+/// Ends this process, and returns those that run once another has taken its place.
+async fn until_retried(cluster: &TestCluster, failing: Process) -> BTreeSet<Process> {
+    let count = processes(cluster).await.len();
+    cluster.nodes[failing.node].engine.exit(failing.instance, 1);
+    eventually("it is retried", async || {
+        Some(processes(cluster).await).filter(|all| all.len() == count && !all.contains(&failing))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn on_failure_counts_the_attempts_of_each_instance_and_ends_it_with_a_success() {
+    let cluster = TestCluster::with_containers(1).await;
+    cluster.up(&file("scale: 3, restart: 'on-failure:1'")).await;
+    let mut running = until_running(&cluster, 3).await;
+    end_one(&cluster, &mut running, 0).await;
+    for failing in running {
+        until_retried(&cluster, failing).await;
+    }
+    let mut retried = until_running(&cluster, 2).await;
+    end_one(&cluster, &mut retried, 4).await;
+    assert_eq!(phase(&cluster), Phase::Active);
+    end_one(&cluster, &mut retried, 0).await;
+    assert_eq!(phase(&cluster), Phase::Exited(4));
+
+    ask(&cluster, ServiceRequest::Restart { service: name("batch") }).await;
+    until_running(&cluster, 3).await;
+}
+
+#[tokio::test]
+async fn on_failure_replaces_only_the_unfinished_instances_of_a_lost_node() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.up(&file("scale: 6, restart: on-failure")).await;
+    let mut running = until_running(&cluster, 6).await;
+    let lost = running.first().unwrap().node;
+    end_one(&cluster, &mut running, 0).await;
+    cluster.isolate(lost).await;
+    sleep(QUIET * 4).await;
+    let mut others = processes(&cluster).await;
+    others.retain(|own| own.node != lost);
+    running.retain(|own| own.node != lost);
+    assert_eq!((running.len(), others.len()), (4, 5));
+    assert!(others.is_superset(&running));
+}
+
+#[tokio::test]
+async fn an_update_of_workers_with_on_failure_keeps_the_old_ones_until_a_new_one_is_ready() {
+    let cluster = TestCluster::with_containers(2).await;
+    let keys = "scale: 2, restart: on-failure";
+    cluster.up(&file(keys)).await;
+    let before = until_running(&cluster, 2).await;
+    cluster.up(&file(keys).replace("work", "never-ready")).await;
+    sleep(QUIET).await;
+    assert!(processes(&cluster).await.is_superset(&before));
+}
+
+#[tokio::test]
+async fn instances_that_run_the_command_of_their_image_run_once() {
+    let cluster = TestCluster::with_containers(2).await;
+    cluster.up("services: {batch: {image: app, scale: 2}}").await;
+    let mut running = until_running(&cluster, 2).await;
+    end_one(&cluster, &mut running, 0).await;
+    end_one(&cluster, &mut running, 0).await;
+    assert_eq!(phase(&cluster), Phase::Exited(0));
+}
+
+#[tokio::test]
+async fn each_member_of_a_set_follows_the_policy() {
+    let cluster = TestCluster::with_containers(2).await;
+    cluster.up(&file("scale: 2, restart: 'no', volumes: [/data]")).await;
+    for (member, code, state) in
+        [("batch-1", 0, ServiceState::Completed), ("batch-2", 1, ServiceState::Failed)]
+    {
+        let (node, instance) = cluster.running(member).await;
+        node.engine.exit(instance.service, code);
+        cluster.until_state(member, state).await;
+        sleep(QUIET).await;
+        assert!(cluster.instances(member).await.is_empty(), "{member}");
+    }
+}
+
+#[tokio::test]
+async fn an_added_instance_does_not_get_the_files_of_one_that_has_ended() {
+    for keys in ["restart: 'no'", "restart: on-failure"] {
+        let cluster = TestCluster::with_containers(1).await;
+        let node = &cluster.nodes[0];
+        node.engine.keep_layers(node.directory.path().join("fake-layers"));
+        cluster.up(&file(&format!("scale: 2, {keys}"))).await;
+        let mut running = until_running(&cluster, 2).await;
+        let ended = node.engine.layer_of(running.first().unwrap().instance);
+        end_one(&cluster, &mut running, 0).await;
+        ask(&cluster, ServiceRequest::Scale { service: name("batch"), instances: 3 }).await;
+        for own in until_running(&cluster, 2).await {
+            assert_ne!(node.engine.layer_of(own.instance), ended, "{keys}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn scaling_up_runs_the_difference_after_an_exit_that_was_recorded_without_marks() {
+    for keys in ["restart: 'no'", "restart: on-failure"] {
+        let cluster = TestCluster::with_containers(2).await;
+        cluster.up(&file(&format!("scale: 2, {keys}"))).await;
+        until_running(&cluster, 2).await;
+        // This is all that a restore or release 0.5 leaves.
+        let node = &cluster.nodes[0];
+        let batch = node.service("batch");
+        let exited = Some((revision(&batch), 0));
+        let record = ServiceProgress { exited, ..ServiceProgress::new(batch.id) };
+        let removals = TASK_RUN.remove_under(&node.cx.map_view(), &batch.id);
+        node.cx.map.edit_annotated(&[Edit::PutProgress(Box::new(record))], &removals).unwrap();
+        until_running(&cluster, 0).await;
+
+        ask(&cluster, ServiceRequest::Scale { service: name("batch"), instances: 5 }).await;
+        until_running(&cluster, 3).await;
+    }
+}
+
+#[tokio::test]
+async fn all_instances_keep_running_while_a_node_of_release_0_5_may_wait_for_them() {
+    let cluster = TestCluster::with_containers(3).await;
+    cluster.isolate(2).await;
+    cluster.change_member(2, |member| {
+        member.liveness = Liveness::Suspected;
+        member.facts.version = "0.5.0+c3ffffffff".to_owned();
+    });
+    cluster.up(&file("scale: 2, restart: 'no'")).await;
+    let first = until_running(&cluster, 2).await.pop_first().unwrap();
+    until_retried(&cluster, first).await;
 }

@@ -122,7 +122,7 @@ services:
   jobs: {image: a, deploy: {mode: replicated-job, replicas: 2}}
   commands: {image: a, command: [work], scale: 2}
   daemons: {image: a, scale: 2}
-  retried: {image: a, restart: 'on-failure:2', scale: 2}
+  pair: {image: a, restart: 'on-failure:2', scale: 2}
   members: {image: a, restart: 'no', volumes: [/data], scale: 2}
   servers: {image: a, restart: 'no', expose: [80], scale: 2}
 ";
@@ -138,7 +138,7 @@ services:
         ("jobs", RestartPolicy::Never, true),
         ("commands", RestartPolicy::Unset, false),
         ("daemons", RestartPolicy::Unset, false),
-        ("retried", RestartPolicy::OnFailure(Some(2)), false),
+        ("pair", RestartPolicy::OnFailure(Some(2)), false),
         ("members", RestartPolicy::Never, false),
         ("servers", RestartPolicy::Always, false),
     ] {

@@ -345,3 +345,18 @@ fn a_host_path_that_becomes_a_volume_is_named() {
         "{resolved:?}"
     );
 }
+
+#[test]
+fn only_a_server_with_several_instances_keeps_the_policy_that_release_0_5_stored() {
+    use flocker_model::RestartPolicy::{Always, Unset};
+
+    let file = |keys: &str| {
+        let services = format!("web: {{image: i, {keys}}}, batch: {{image: i, {keys}}}");
+        load("shop", &format!("services: {{{services}}}"))
+    };
+    let mut world = World::default();
+    world.deploy(&file("scale: 2, restart: always")).expect("deploys");
+    world.mesh.servers.insert(name("web"));
+    world.deploy(&file("scale: 2")).expect("deploys");
+    assert_eq!(["web", "batch"].map(|own| world.service(own).options().restart), [Always, Unset]);
+}
