@@ -69,8 +69,8 @@ services:
     <<: *base
     restart: on-failure:1
     command: [sh, -c, 'test -e /done && exit 9; test -e /tried && touch /done && exit 0; touch /tried; exit 1']
-  limited: {<<: *base, restart: 'on-failure:1', command: ['false']}
-  member: {<<: *base, command: ['true'], volumes: [/data]}
+  limited: {<<: *base, restart: 'on-failure:1', command: [sh, -c, 'exit 1']}
+  member: {<<: *base, command: [sh, -c, 'exit 0'], volumes: [/data]}
 YAML
 has_ends() { [ "$(on 1 flocker events | grep -c "instance of $1 exited with code $2")" = "$3" ]; }
 check "each instance is retried on its own files until it succeeds" soon 60 in_state retried completed
