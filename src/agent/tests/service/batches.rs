@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flocker_agent::service::stateless::handover::stranded;
 use flocker_base::ServiceId;
 use flocker_gossip::map::Edit;
 use flocker_gossip::membership::Liveness;
@@ -69,6 +70,18 @@ async fn end_one(cluster: &TestCluster, running: &mut BTreeSet<Process>, code: i
 
 async fn ask(cluster: &TestCluster, request: ServiceRequest) {
     cluster.nodes[0].api.service(request, mpsc::channel(1).0).await.unwrap();
+}
+
+async fn drain(cluster: &TestCluster, node: usize) {
+    let drain = MarkRequest {
+        nodes: vec![cluster.nodes[node].cx.name.to_string()],
+        availability: Availability::Drained,
+        dry_run: false,
+        partial: false,
+        within_ms: 60_000,
+    };
+    let request = PlacementRequest::Mark(drain);
+    cluster.nodes[0].api.placement(request, mpsc::channel(1).0).await.unwrap();
 }
 
 fn phase(cluster: &TestCluster) -> Phase {
@@ -169,15 +182,7 @@ async fn a_drain_starts_again_only_the_instances_that_it_stops() {
     let mut before = until_running(&cluster, 4).await;
     end_one(&cluster, &mut before, 0).await;
     let drained = before.last().unwrap().node;
-    let drain = MarkRequest {
-        nodes: vec![cluster.nodes[drained].cx.name.to_string()],
-        availability: Availability::Drained,
-        dry_run: false,
-        partial: false,
-        within_ms: 60_000,
-    };
-    let request = PlacementRequest::Mark(drain);
-    cluster.nodes[0].api.placement(request, mpsc::channel(1).0).await.unwrap();
+    drain(&cluster, drained).await;
     sleep(QUIET).await;
     let after = until_running(&cluster, 3).await;
     assert!(after.iter().all(|own| own.node != drained), "{after:?}");
@@ -341,4 +346,21 @@ async fn all_instances_keep_running_while_a_node_of_release_0_5_may_wait_for_the
     cluster.up(&file("scale: 2, restart: 'no'")).await;
     let first = until_running(&cluster, 2).await.pop_first().unwrap();
     until_retried(&cluster, first).await;
+}
+
+#[tokio::test]
+async fn the_files_of_an_ended_instance_hold_up_no_drain() {
+    for keys in ["restart: 'no'", "restart: on-failure"] {
+        let cluster = TestCluster::with_containers(3).await;
+        for node in &cluster.nodes {
+            node.engine.keep_layers(node.directory.path().join("fake-layers"));
+        }
+        cluster.up(&file(&format!("scale: 3, {keys}"))).await;
+        let mut running = until_running(&cluster, 3).await;
+        let drained = running.first().unwrap().node;
+        end_one(&cluster, &mut running, 0).await;
+        drain(&cluster, drained).await;
+        assert_stays(&cluster, &running).await;
+        assert!(stranded(&cluster.nodes[drained].cx).is_empty(), "{keys}");
+    }
 }

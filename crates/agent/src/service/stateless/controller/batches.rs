@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use flocker_base::{ServiceId, StoreId};
 use flocker_gossip::model::{Availability, ServiceSpec};
-use flocker_records::lifecycle::tasks::{Run, due_on, is_retried, remaining_shares, runs};
+use flocker_records::lifecycle::tasks::{
+    Run, counts_runs, due_on, instances_left, is_retried, remaining_shares, runs,
+};
 
 use super::Controller;
 use crate::context::Context;
@@ -24,6 +26,16 @@ pub(super) fn ended_retries(cx: &Context, spec: &ServiceSpec) -> Vec<Run> {
     let applies =
         spec.instances > 1 && is_retried(&view, spec) && !is_restarted_until_upgraded(cx, spec);
     if applies { runs(&view, spec) } else { Vec::new() }
+}
+
+/// Whether all other instances of a running service have ended. Nobody asks for their files, so no drain waits for that.
+pub(super) fn needs_no_more_than(cx: &Context, service: ServiceId, ready: u32) -> bool {
+    let view = cx.map_view();
+    view.service(&service).map(|listed| &listed.spec).is_some_and(|spec| {
+        counts_runs(&view, spec)
+            && cx.is_active(spec)
+            && u32::from(instances_left(&view, spec)) <= ready
+    })
 }
 
 impl Controller {

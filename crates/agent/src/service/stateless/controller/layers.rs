@@ -10,7 +10,7 @@ use flocker_gossip::map::view::Listed;
 use flocker_gossip::model::{Availability, ServiceSpec};
 use flocker_tasks::SpawnBoxed as _;
 
-use super::{Controller, Share};
+use super::{Controller, Share, batches};
 use crate::context::Context;
 use crate::context::capabilities::{Capability, lacks};
 use crate::context::error::StepError;
@@ -69,7 +69,9 @@ impl Controller {
         let lacks_some = |(node, wanted): (&StoreId, &u16)| {
             *node != cx.me && others.get(node).is_none_or(|runs| runs.ready < *wanted)
         };
-        Some(OwnShare { own, is_awaited: counts.iter().any(lacks_some) })
+        let ready = others.values().map(|runs| u32::from(runs.ready)).sum();
+        let is_replaced = own == 0 && batches::needs_no_more_than(cx, service, ready);
+        Some(OwnShare { own, is_awaited: !is_replaced && counts.iter().any(lacks_some) })
     }
 
     /// Whether a singleton's files can follow it. It stops before its successor asks for them, so this is checked first.
