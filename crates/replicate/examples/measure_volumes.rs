@@ -119,6 +119,7 @@ async fn measure(
         epoch: EPOCH,
         interval,
         targets: vec![REPLICA],
+        early: false,
         relays: BTreeMap::new(),
         quiesce: Arc::new(Still),
         hooks: Arc::new(NoHooks),

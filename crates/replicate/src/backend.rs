@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
@@ -109,6 +110,15 @@ pub trait Backend: Send + Sync + Debug {
     /// As [`Backend::changed`].
     fn may_have_changed(&self, volume: VolumeId) -> Result<bool> {
         Ok(!self.changed(&[volume])?.is_empty())
+    }
+
+    /// Wakes once, soon after a service's next write to this writable volume, in place of the waker before. Some writes
+    /// are missed, or all of them: only [`Backend::changed`] can be relied on. Waits for no other work on the volume.
+    ///
+    /// # Errors
+    /// [`BackendError::NoVolume`], or what the kernel said.
+    fn watch(&self, _volume: VolumeId, _waker: Waker) -> Result<()> {
+        Ok(())
     }
 
     /// How long the last look took that found nothing new in this volume, if it went through all its files: the

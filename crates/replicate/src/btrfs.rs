@@ -20,6 +20,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Waker;
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 
@@ -32,6 +33,7 @@ use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
+use crate::watch::{Place, Watcher};
 
 mod apply;
 mod census;
@@ -47,6 +49,7 @@ mod log;
 mod nested;
 mod outgoing;
 mod pool;
+mod prefetch;
 mod presence;
 mod record;
 mod retention;
@@ -75,6 +78,7 @@ pub struct BtrfsBackend {
     held: File,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
+    watcher: Watcher,
     _lock: crate::fs::lock::Lock,
 }
 
@@ -115,7 +119,14 @@ impl BtrfsBackend {
         }
         // What a process before this one wrote last shows in the subvolumes' generations from now on.
         subvolume::flush(&folder)?;
-        Ok(Self { folder, logs, held, volumes: Mutex::new(HashMap::new()), _lock: lock })
+        Ok(Self {
+            folder,
+            logs,
+            held,
+            volumes: Mutex::new(HashMap::new()),
+            watcher: Watcher::default(),
+            _lock: lock,
+        })
     }
 
     fn path(&self, volume: VolumeId) -> PathBuf {
@@ -201,6 +212,18 @@ impl Backend for BtrfsBackend {
         self.is_mounted()?;
         let may = |id: &VolumeId| self.volume(*id).map_or(true, |volume| volume.may_have_changed());
         Ok(volumes.iter().copied().filter(may).collect())
+    }
+
+    fn watch(&self, id: VolumeId, waker: Waker) -> Result<()> {
+        let volume = self.volume(id)?;
+        let live = volume.path("live");
+        let mut places = vec![if self.watcher.covers_pool(&self.folder) {
+            Place::Subvolume(subvolume::info(&live)?.id)
+        } else {
+            Place::Tree(live)
+        }];
+        places.extend(volume.record().split().map(|log| Place::Tree(self.logs.join(&log.id))));
+        self.watcher.watch(id, &places, waker)
     }
 
     fn list(&self, volume: VolumeId) -> Result<Vec<SnapshotInfo>> {

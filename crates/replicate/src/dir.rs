@@ -21,6 +21,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{self, AtomicBool};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Waker;
 use std::time::Duration;
 
 use flocker_base::{Clock, Epoch, Head, SystemClock, VolumeId, WallTime, durable};
@@ -36,6 +37,7 @@ use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
+use crate::watch::{Place, Watcher};
 
 mod apply;
 mod browse;
@@ -90,6 +92,7 @@ pub struct DirBackend {
     clock: Arc<dyn Clock>,
     /// Whether the links and attributes of special files are recorded.
     current_format: Arc<AtomicBool>,
+    watcher: Watcher,
     _lock: Lock,
 }
 
@@ -148,6 +151,7 @@ impl DirBackend {
             snapshots: Slots::new(SNAPSHOTS),
             clock: Arc::new(SystemClock),
             current_format: Arc::default(),
+            watcher: Watcher::default(),
             _lock: lock,
         })
     }
@@ -236,6 +240,10 @@ impl Backend for DirBackend {
 
     fn may_have_changed(&self, volume: VolumeId) -> Result<bool> {
         self.volume(volume)?.may_have_changed(u64::MAX)
+    }
+
+    fn watch(&self, volume: VolumeId, waker: Waker) -> Result<()> {
+        self.watcher.watch(volume, &[Place::Tree(self.volume(volume)?.path("live"))], waker)
     }
 
     fn look_took(&self, volume: VolumeId) -> Duration {

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::Duration;
 
 use flocker_base::sync::locked;
@@ -220,6 +221,10 @@ impl Backend for DualBackend {
 
     fn may_have_changed(&self, volume: VolumeId) -> Result<bool> {
         self.current(volume)?.may_have_changed(volume)
+    }
+
+    fn watch(&self, volume: VolumeId, waker: Waker) -> Result<()> {
+        self.current(volume)?.watch(volume, waker)
     }
 
     fn look_took(&self, volume: VolumeId) -> Duration {

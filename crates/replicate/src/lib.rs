@@ -14,7 +14,7 @@
 //! replicator tree
 //! session dir dual missing btrfs zfs remote_tree transfer
 //! backend
-//! file_tree
+//! file_tree watch
 //! fs
 //! error space
 //! retention
@@ -72,6 +72,7 @@ cfg_if::cfg_if! {
         mod remote_tree;
         pub mod replicator;
         pub mod session;
+        mod watch;
         pub mod zfs;
 
         pub use backend::Backend;

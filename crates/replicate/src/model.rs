@@ -203,6 +203,8 @@ pub struct Duty {
     pub epoch: Epoch,
     /// Time from one snapshot to the next, if anything changed.
     pub interval: Duration,
+    /// Whether a write may also cause a snapshot ahead of the interval.
+    pub early: bool,
     /// The replicas to send to.
     pub targets: Vec<StoreId>,
     /// Of those, the ones that are to get it from another one of them, which has it first.
@@ -216,8 +218,15 @@ pub struct Duty {
 impl Duty {
     /// Whether the other one asks for the same, however the service is frozen.
     pub(crate) fn asks_the_same(&self, other: &Self) -> bool {
-        (self.volume, self.epoch, self.interval, &self.targets, &self.relays)
-            == (other.volume, other.epoch, other.interval, &other.targets, &other.relays)
+        (self.volume, self.epoch, self.interval, self.early, &self.targets, &self.relays)
+            == (
+                other.volume,
+                other.epoch,
+                other.interval,
+                other.early,
+                &other.targets,
+                &other.relays,
+            )
     }
 }
 

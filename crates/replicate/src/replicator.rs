@@ -33,6 +33,7 @@ use crate::transport::{Stream, Transport};
 
 mod deferring;
 mod driver;
+mod early;
 mod error;
 mod history;
 mod incoming;
@@ -60,6 +61,7 @@ pub use limits::Limits;
 pub use pausing::SnapshotPause;
 use schedule::Event;
 pub use schedule::ScheduleConfig;
+use snapshots::Cause;
 pub use thinning::Thinned;
 
 /// The right to change a copy that streams come in for.
@@ -126,6 +128,8 @@ struct Inner {
     refusals: Mutex<rejected_bases::Refusals>,
     /// The volumes of which no snapshot is taken for now.
     paused: Mutex<HashSet<VolumeId>>,
+    /// Each volume's newest snapshot, if the schedule took it and nobody has asked for one since.
+    interim: Mutex<BTreeMap<VolumeId, SnapshotInfo>>,
     /// Snapshots that are being read whole.
     read: Mutex<Vec<(VolumeId, Guid)>>,
     /// For each volume: the target of its last move, the snapshot sent there, and when its protection ends.
@@ -214,6 +218,7 @@ impl Replicator {
             incoming: Incoming::default(),
             refusals: Mutex::default(),
             paused: Mutex::default(),
+            interim: Mutex::default(),
             read: Mutex::default(),
             move_bases: Mutex::default(),
         };
@@ -269,7 +274,7 @@ impl Replicator {
         &self,
         volume: VolumeId,
     ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (taken, newest) = self.inner.snapshot(volume, None).await?;
+        let (taken, newest) = self.inner.snapshot(volume, Cause::Request, None).await?;
         self.inner.tell(Event::Noticed(volume, newest));
         Ok(taken)
     }
@@ -283,7 +288,7 @@ impl Replicator {
         &self,
         volume: VolumeId,
     ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (taken, newest) = self.inner.snapshot_as_is(volume, None).await?;
+        let (taken, newest) = self.inner.snapshot_as_is(volume, Cause::Request, None).await?;
         self.inner.tell(Event::Noticed(volume, newest));
         Ok(taken)
     }

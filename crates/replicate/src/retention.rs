@@ -8,9 +8,12 @@ use flocker_base::{StoreId, WallTime};
 
 use crate::model::{Guid, SnapshotInfo};
 
+pub(crate) mod interim;
 pub(crate) mod timeline;
 
-use timeline::{Grid, Timeline, are_adjacent, before};
+pub use interim::superseded;
+pub use timeline::are_adjacent;
+use timeline::{Grid, Timeline, before};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -125,6 +128,18 @@ impl Scale {
 
     /// Whether there is a place for each of these.
     fn places(&self, line: &[SnapshotInfo], now: WallTime) -> Vec<bool> {
+        let superseded = superseded(line.iter());
+        let history = line.iter().zip(&superseded).filter(|(_, is_superseded)| !**is_superseded);
+        let history: Vec<SnapshotInfo> = history.map(|(snapshot, _)| snapshot.clone()).collect();
+        let mut places = self.places_in_history(&history, now).into_iter();
+        superseded
+            .iter()
+            .map(|is_superseded| !is_superseded && places.next() != Some(false))
+            .collect()
+    }
+
+    /// The same for a line without superseded snapshots.
+    fn places_in_history(&self, line: &[SnapshotInfo], now: WallTime) -> Vec<bool> {
         let timeline = Timeline::new(line);
         let first_dense = line.len().saturating_sub(MAX_ALL);
         let is_dense =
@@ -280,6 +295,41 @@ mod tests {
     fn a_volume_snapshotted_ten_times_a_second_has_a_bounded_line() {
         let kept = pruned(&line(&vec![100; 50_000]), &by_scale(NOW));
         assert!((MAX_ALL..MAX_ALL + 70).contains(&kept.len()), "{}", kept.len());
+    }
+
+    /// A line whose snapshots were all taken early, in periods of five seconds.
+    fn early(waits: &[u64]) -> Vec<SnapshotInfo> {
+        let mut line = line(waits);
+        for index in 1..line.len() {
+            let SnapshotInfo { taken_at, guid, .. } = line[index];
+            line[index].guid =
+                interim::guid_after(&line[index - 1], taken_at, Duration::from_secs(5), guid);
+        }
+        line
+    }
+
+    fn times(line: &[SnapshotInfo]) -> Vec<WallTime> {
+        line.iter().map(|snapshot| snapshot.taken_at).collect()
+    }
+
+    #[test]
+    fn early_snapshots_leave_the_same_history_as_periodic_ones() {
+        let kept = pruned(&early(&vec![1000; 10_000]), &by_scale(NOW));
+        assert_eq!(times(&kept), times(&pruned(&line(&vec![5000; 2000]), &by_scale(NOW))));
+        let moment = WallTime::from_millis(NOW - 7000);
+        let state = Scale::default().state_at(&kept, moment, WallTime::from_millis(NOW));
+        assert_eq!(state, StateAt::Exact(kept.len() - 3), "nothing counts as missing");
+    }
+
+    #[test]
+    fn a_superseded_snapshot_stays_while_it_is_pinned_or_its_successor_is_missing() {
+        let line = early(&[1000; 4]);
+        let pinned = [(StoreId::from_bytes([1; 16]), vec![line[1].guid])].into();
+        let kept = pruned(&line, &Retention { pinned, ..by_scale(NOW) });
+        assert_eq!(kept, [line[1].clone(), line[4].clone()]);
+        assert_eq!(pruned(&kept, &by_scale(NOW)), line[4..]);
+        let failed_over = [line[1].clone(), snapshot(2, NOW)];
+        assert_eq!(pruned(&failed_over, &by_scale(NOW)), failed_over);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Waker;
 
 use flocker_base::{Clock, Epoch, Head, VolumeId, WallTime};
 
@@ -33,6 +34,7 @@ use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
+use crate::watch::{Place, Watcher};
 
 mod batch;
 mod browse;
@@ -82,6 +84,7 @@ pub struct ZfsBackend {
     pool: Arc<Pool>,
     /// Opened volumes. An entry's lock is held while one is opened, made or destroyed.
     volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
+    watcher: Watcher,
     _lock: crate::fs::lock::Lock,
 }
 
@@ -126,7 +129,12 @@ impl ZfsBackend {
         });
         pool.load_key()?;
         sweep(&pool)?;
-        Ok(Self { pool, volumes: Mutex::new(HashMap::new()), _lock: lock })
+        Ok(Self {
+            pool,
+            volumes: Mutex::new(HashMap::new()),
+            watcher: Watcher::default(),
+            _lock: lock,
+        })
     }
 
     fn opened(&self) -> MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>> {
@@ -286,6 +294,11 @@ impl Backend for ZfsBackend {
             changed.unwrap_or(true)
         };
         Ok(volumes.iter().filter(may_have).copied().collect())
+    }
+
+    fn watch(&self, volume: VolumeId, waker: Waker) -> Result<()> {
+        let live = self.live(volume)?.map(Place::Tree);
+        self.watcher.watch(volume, live.as_slice(), waker)
     }
 
     fn list(&self, volume: VolumeId) -> Result<Vec<SnapshotInfo>> {

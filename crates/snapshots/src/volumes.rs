@@ -24,6 +24,7 @@ use flocker_gossip::model::{VolumePolicy, VolumeSpec};
 use flocker_manifest::{PolicyDraft, policy};
 use flocker_records::groups;
 use flocker_releases_core::restore_points::is_generated;
+use flocker_replicate::retention::superseded;
 use flocker_replicate::{Guid, tree};
 use tokio::sync::mpsc;
 
@@ -341,9 +342,14 @@ pub async fn snapshots(
 ) -> Result<SnapshotList, ApiError> {
     let spec = find_volume(cx, &volume)?;
     let (catalog, _) = inventory::gather(cx, spec.spec.id).await;
-    let all = catalog.line.len();
+    // A superseded snapshot may be pruned at any moment, unless it has a name.
+    let superseded = superseded(catalog.line.iter().map(|known| &known.info));
+    let is_named = |known: &Known| catalog.names.iter().any(|(_, guid)| *guid == known.info.guid);
+    let kept = catalog.line.iter().zip(superseded).filter(|(known, goes)| !goes || is_named(known));
+    let kept: Vec<&Known> = kept.map(|(known, _)| known).collect();
+    let all = kept.len();
     let most = usize::try_from(most).unwrap_or(usize::MAX).min(all);
-    let newest = catalog.line.iter().rev().take(most);
+    let newest = kept.into_iter().rev().take(most);
     let snapshots = newest.map(|known| snapshot_entry(cx, known, &catalog.names)).collect();
     Ok(SnapshotList { volume, snapshots, more: (all - most) as u64 })
 }

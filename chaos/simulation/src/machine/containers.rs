@@ -134,6 +134,15 @@ impl Container {
             .note(self.service.project, &format!("  n{}: {} {text}", self.node + 1, self.service));
     }
 
+    /// Most volumes are left to the poll, like those that are written through a memory map. That keeps a run short.
+    fn report_write(&self) {
+        let volume = self.launch.volume;
+        if volume.as_bytes()[15].is_multiple_of(4) {
+            let storage = &crate::cluster::machines()[self.node].storage;
+            storage.iter().for_each(|backend| backend.report_write(volume));
+        }
+    }
+
     fn write(&mut self) {
         if self.service.name == "db" && fs::create_dir(self.data().join("wal")).is_ok() {
             fs::write(self.data().join("wal/segment"), "log").ok();
@@ -378,6 +387,7 @@ impl Containers {
                 && container.launch.command[0] == "write"
             {
                 container.write();
+                container.report_write();
             }
             if let Some((_, how)) = exit.filter(|_| can_write) {
                 container.save();

@@ -165,6 +165,7 @@ impl Many {
             epoch: EPOCH,
             interval,
             targets: vec![REPLICA],
+            early: false,
             relays: BTreeMap::new(),
             quiesce: Arc::new(Still),
             hooks: Arc::new(NoHooks),

@@ -10,6 +10,7 @@ use flocker_gossip::map::tree::Hash;
 use flocker_gossip::model::Availability;
 use flocker_records::annotations::{HISTORY_KNOWN, HISTORY_REPORT};
 use flocker_records::history::{self, Deletion, Report};
+use flocker_replicate::retention::are_adjacent;
 use flocker_replicate::{Backend, Guid, PoolSpace};
 use flocker_tasks::spawn_blocking;
 use futures_util::{StreamExt as _, stream};
@@ -169,7 +170,7 @@ fn read_local(
     let line = backend.list(volume).ok()?;
     let mut recent =
         line.array_windows::<2>().rev().take_while(|[_, next]| Some(next.head) > since);
-    Some((tips, recent.any(|[before, next]| next.parent != Some(before.guid))))
+    Some((tips, recent.any(|[before, next]| !are_adjacent(before, next))))
 }
 
 async fn review_due(cx: &Arc<Context>, watched: &mut BTreeMap<VolumeId, Watched>, queue: &Queue) {

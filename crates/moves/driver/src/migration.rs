@@ -274,6 +274,7 @@ async fn switch(
     layers.pre_copy(cx).await?;
     // After that, held requests fail and the move is no success.
     let hold_ends = cx.now() + ProxyConfig::default().max_hold;
+    cx.replicator.suspend_early_snapshots(plan.volume.id, ProxyConfig::default().max_hold);
     let is_leaving = steps.intent == Intent::MoveAtShutdown;
     let (mut drained, mut abandoned) = (Vec::new(), 0);
     // A service is held only once those that use it have stopped: their requests in flight may need it.

@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::task::Waker;
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
 use rustix::io::Errno;
@@ -63,6 +64,7 @@ pub struct MemoryBackend {
     gates: Mutex<BTreeMap<Operation, tokio::sync::mpsc::Sender<Held>>>,
     space: Mutex<Option<PoolSpace>>,
     stamp: Mutex<String>,
+    wakers: Mutex<BTreeMap<VolumeId, Waker>>,
 }
 
 impl MemoryBackend {
@@ -79,6 +81,7 @@ impl MemoryBackend {
             gates: Mutex::default(),
             space: Mutex::default(),
             stamp: Mutex::default(),
+            wakers: Mutex::default(),
         })
     }
 
@@ -86,6 +89,12 @@ impl MemoryBackend {
     /// with a broken one.
     pub fn fail(&self, operation: Operation, times: u32) {
         locked(&self.failures).insert(operation, times);
+    }
+
+    /// Reports a write to a live folder, as the kernel does for other backends.
+    pub fn report_write(&self, volume: VolumeId) {
+        let waker = locked(&self.wakers).remove(&volume);
+        waker.into_iter().for_each(Waker::wake);
     }
 
     /// Sets the space that it reports.
@@ -204,6 +213,11 @@ impl Backend for MemoryBackend {
             !same.unwrap_or(false)
         };
         Ok(volumes.iter().filter(may_have).copied().collect())
+    }
+
+    fn watch(&self, volume: VolumeId, waker: Waker) -> Result<()> {
+        locked(&self.wakers).insert(volume, waker);
+        Ok(())
     }
 
     fn list(&self, volume: VolumeId) -> Result<Vec<SnapshotInfo>> {

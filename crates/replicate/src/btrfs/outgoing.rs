@@ -10,10 +10,12 @@ use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
 
 use super::flags::Flags;
 use super::incoming::Chain;
-use super::stream::{HEAD, Head, NEWEST, OPENING};
+use super::prefetch::Prefetch;
+use super::stream::{self, HEAD, Head, NEWEST, OPENING};
 use super::volume::Volume;
 use super::{ioctl, subvolume};
 use crate::error::{BackendError, Result};
+use crate::fs::beneath::Root;
 use crate::model::{Guid, StreamHeader, UNKNOWN_LENGTH, lineage_of};
 
 /// What the kernel may be ahead of the network, in bytes: as much as anyone may ask for.
@@ -57,13 +59,13 @@ impl Volume {
         let origin = self.origin(&header.snapshot.guid, &snapshot).map_err(open)?;
         let base_origin =
             header.base.zip(base.as_ref()).map(|(guid, base)| self.origin(&guid, base));
+        let base_origin = base_origin.transpose().map_err(open)?;
         // After a rollback, and in a stream to an earlier snapshot, inodes can differ from the base and yet be older.
         let unchanged_until = base_origin
-            .transpose()
-            .map_err(open)?
             .filter(|base| base.parent == origin.parent && base.made_in <= origin.made_in)
             .map_or(0, |base| base.made_in);
         let flags = Flags::new(&snapshot, base.as_ref(), unchanged_until).map_err(open)?;
+        let root = Root::open(&path).map_err(open)?;
         let snapshot = &snapshot;
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|e| open(e.into()))?;
         if let Err(error) = fcntl_setpipe_size(&writer, PIPE) {
@@ -73,7 +75,9 @@ impl Volume {
             let sending = scope.spawn(move || {
                 in_known_version(|version| ioctl::send(snapshot, base_id, version, &writer))
             });
-            let passed = pass_on(File::from(reader), &flags, offset, out);
+            let since = base_origin.map_or(0, |base| base.made_in);
+            let prefetch = Prefetch::begin(snapshot, root, since);
+            let passed = pass_on(File::from(reader), &flags, prefetch, offset, out);
             let sent = sending
                 .join()
                 .unwrap_or_else(|_| Err(io::Error::other("its thread terminated unexpectedly")));
@@ -108,6 +112,7 @@ enum Passing {
 fn pass_on(
     stream: File,
     flags: &Flags<'_>,
+    mut prefetch: Prefetch<'_>,
     offset: u64,
     out: &mut dyn Write,
 ) -> std::result::Result<(), Passing> {
@@ -117,6 +122,7 @@ fn pass_on(
     let mut opening = [0; OPENING];
     stream.read_exact(&mut opening).map_err(Passing::Input)?;
     sink.bytes(&opening)?;
+    let version = stream::opening(&opening).unwrap_or(NEWEST);
     let mut command = Vec::new();
     loop {
         let head = read_command(&mut stream, &mut command).map_err(Passing::Input)?;
@@ -124,6 +130,9 @@ fn pass_on(
             break;
         }
         sink.command(&command)?;
+        if let Some(offset) = head.written_at(version, &command[HEAD..]) {
+            prefetch.passed(offset);
+        }
         if let Some((inode, path)) = head.created(&command[HEAD..])
             && let Some(added) = flags.after_creation(inode, path).map_err(Passing::Input)?
         {

@@ -15,7 +15,7 @@ use crate::error::{BackendError, Result};
 use crate::space::VolumeSpace;
 
 /// The item that maps a range of a file to an extent.
-const EXTENT_DATA: u32 = 108;
+pub(super) const EXTENT_DATA: u32 = 108;
 /// The most extents that are held in memory. Beyond that the size is estimated from a sample.
 const MAX_EXTENTS: usize = 200_000;
 /// The tree of subvolumes, and its items for those that are deleted but not yet freed.

@@ -24,6 +24,7 @@ pub(super) const COMMAND_MAX: usize = 256 * 1024;
 const PUNCH: &[u8] = &3_u32.to_le_bytes();
 
 /// Kinds of commands that the sender needs to know.
+const WRITE: u16 = 15;
 const END: u16 = 21;
 const FILE_FLAGS: u16 = 24;
 
@@ -197,6 +198,12 @@ impl Head {
         all.number(kind::INODE).ok().zip(all.path(kind::PATH).ok())
     }
 
+    /// The offset at which a command with this body writes data.
+    pub(super) fn written_at(&self, version: u32, body: &[u8]) -> Option<u64> {
+        let all = (self.kind == WRITE).then(|| Attributes::read(version, body))?.ok()?;
+        all.number(kind::OFFSET).ok()
+    }
+
     /// Reads a whole command, its head included.
     pub(super) fn command<'a>(
         &self,
@@ -286,7 +293,7 @@ fn command<'a>(of: u16, all: &Attributes<'a>) -> Result<Command<'a>, &'static st
             value: all.bytes(kind::XATTR_DATA)?,
         },
         14 => Command::RemoveAttribute { path: path()?, name: all.bytes(kind::XATTR_NAME)? },
-        15 => Command::Write {
+        WRITE => Command::Write {
             path: path()?,
             offset: all.number(kind::OFFSET)?,
             data: all.bytes(kind::DATA)?,

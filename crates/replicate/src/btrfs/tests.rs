@@ -24,6 +24,7 @@ mod lost;
 mod nested;
 mod reservation;
 mod trees;
+mod watch;
 
 const V: VolumeId = VolumeId::from_bytes([7; 16]);
 

@@ -12,7 +12,7 @@ use tokio::task::{Id, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::schedule::{Command, DutySpec, Event, Schedule, Undelivered};
-use super::{Duties, Inner, ReplicateError};
+use super::{Cause, Duties, Inner, ReplicateError};
 use crate::fence::Reason;
 use crate::model::Duty;
 use crate::retention::Scale;
@@ -94,7 +94,7 @@ fn failed(command: &Command, why: &str) -> Event {
     let why = format!("its task ended early: {why}");
     match *command {
         Command::Look(_) => Event::Looked(Err(why)),
-        Command::Snapshot(volume) => Event::Snapshotted(volume, Err(why)),
+        Command::Snapshot(volume) | Command::Early(volume) => Event::Snapshotted(volume, Err(why)),
         Command::Send(volume, to) | Command::Relay(volume, to, _) => {
             Event::Sent(volume, to, Err(Undelivered::because(why)))
         }
@@ -134,6 +134,7 @@ fn specs(duties: &Duties) -> Vec<DutySpec> {
         volume: duty.volume,
         epoch: duty.epoch,
         interval: duty.interval,
+        early: duty.early,
         targets: duty.targets.iter().copied().collect::<BTreeSet<_>>(),
         relays: duty.relays.clone(),
     };
@@ -168,19 +169,8 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
             let looked = blocking(&inner.backend, move |backend| backend.changed(&volumes)).await;
             Event::Looked(looked.map_err(|error| error.to_string()))
         }
-        Command::Snapshot(volume) => match inner.snapshot(volume, None).await {
-            Ok((Some(_taken), newest)) => Event::Snapshotted(volume, Ok(newest)),
-            Ok((None, newest)) => {
-                let took = blocking(&inner.backend, move |backend| Ok(backend.look_took(volume)));
-                Event::Unchanged(volume, newest, took.await.unwrap_or_default())
-            }
-            Err(error) => {
-                if !matches!(error, ReplicateError::NotMaster(_)) {
-                    tracing::warn!(%volume, %error, "no snapshot was taken");
-                }
-                Event::Snapshotted(volume, Err(error.to_string()))
-            }
-        },
+        Command::Snapshot(volume) => scheduled(&inner, volume, Cause::Interval).await,
+        Command::Early(volume) => scheduled(&inner, volume, Cause::Write).await,
         Command::Send(volume, to) => {
             let began = inner.clock.boot();
             let sent = inner.send(volume, to).await.map_err(|error| {
@@ -214,6 +204,23 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
                  will resume from an older common snapshot or get a full transfer"
             );
             Event::Tick
+        }
+    }
+}
+
+async fn scheduled(inner: &Arc<Inner>, volume: VolumeId, cause: Cause) -> Event {
+    inner.watch(volume).await;
+    match inner.snapshot(volume, cause, None).await {
+        Ok((Some(_taken), newest)) => Event::Snapshotted(volume, Ok(newest)),
+        Ok((None, newest)) => {
+            let took = blocking(&inner.backend, move |backend| Ok(backend.look_took(volume)));
+            Event::Unchanged(volume, newest, took.await.unwrap_or_default())
+        }
+        Err(error) => {
+            if !matches!(error, ReplicateError::NotMaster(_)) {
+                tracing::warn!(%volume, %error, "no snapshot was taken");
+            }
+            Event::Snapshotted(volume, Err(error.to_string()))
         }
     }
 }

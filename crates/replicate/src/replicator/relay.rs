@@ -11,7 +11,7 @@ use super::history::CurrentStream;
 use super::rejected_bases::Refusals;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Replicator, Turn};
-use crate::model::Guid;
+use crate::model::{Guid, SnapshotInfo};
 use crate::session::{self, Delivered, Ending, Outlet, Source};
 
 /// Time between two looks whether a turn is wanted by another.
@@ -37,6 +37,10 @@ impl Source for Outgoing {
         }
         let both = base.into_iter().chain([snapshot]);
         Box::new(both.map(|guid| self.from.keep(self.volume, guid)).collect::<Vec<_>>())
+    }
+
+    fn acknowledged(&self, snapshot: &SnapshotInfo) {
+        self.from.inner.tell(Event::Acknowledged(self.volume, self.to, snapshot.clone()));
     }
 
     fn named(&self) -> Vec<Guid> {

@@ -7,6 +7,8 @@
 //!     └─────────────────────────┘                      outbox: streams ◄───────────┘
 //! ```
 //!
+//! A write that the kernel reports leads from `rests` to `waits` sooner (`early`).
+//!
 //! It reads no clock, starts no task and holds no lock: events come in with the time, commands go
 //! out. A step costs what is due, however many volumes rest. One snapshot of a volume and one stream
 //! to each of its replicas run at a time.
@@ -20,7 +22,9 @@ use super::Limits;
 use crate::model::{Guid, ReplicaProgress, SnapshotInfo, VolumeProgress};
 pub(crate) use crate::session::Delivered;
 
+mod covering;
 mod deferring;
+mod early;
 mod late;
 mod master;
 mod outbox;
@@ -67,6 +71,7 @@ pub(crate) struct DutySpec {
     pub(crate) volume: VolumeId,
     pub(crate) epoch: Epoch,
     pub(crate) interval: Duration,
+    pub(crate) early: bool,
     pub(crate) targets: BTreeSet<StoreId>,
     /// From which other target each of these is to get it.
     pub(crate) relays: BTreeMap<StoreId, StoreId>,
@@ -94,6 +99,13 @@ impl Undelivered {
 pub(crate) enum Event {
     /// The duties are these now.
     Duties(Vec<DutySpec>),
+    /// A service has written to the volume.
+    Written(VolumeId),
+    /// The volume is to have no early snapshots until then.
+    EarlySuspended(VolumeId, BootTime),
+    /// Every replica has all writes up to `complete_at`, and no snapshot is needed before `until`.
+    #[cfg_attr(not(test), expect(dead_code, reason = "no log is shipped yet"))]
+    Covered { volume: VolumeId, complete_at: BootTime, until: BootTime },
     /// The query ended: of those asked about, these may have changed.
     Looked(Result<BTreeSet<VolumeId>, String>),
     /// The volume's service is readied for a snapshot. That may take long, and others do not wait for it.
@@ -104,6 +116,8 @@ pub(crate) enum Event {
     Unchanged(VolumeId, Option<SnapshotInfo>, Duration),
     /// A stream that was asked for here ended.
     Sent(VolumeId, StoreId, Result<Delivered, Undelivered>),
+    /// A replica holds this snapshot, and its stream goes on with a newer one.
+    Acknowledged(VolumeId, StoreId, SnapshotInfo),
     /// A replica is being sent all of this snapshot, which need not be the newest.
     ExtentIndex(VolumeId, StoreId, Guid),
     /// Someone else took a snapshot; the newest one is this.
@@ -128,6 +142,8 @@ pub(crate) enum Command {
     /// Find out which of these changed. One such query runs at a time.
     Look(Vec<VolumeId>),
     Snapshot(VolumeId),
+    /// A snapshot ahead of the interval.
+    Early(VolumeId),
     Send(VolumeId, StoreId),
     /// Have the first fetch it from the second.
     Relay(VolumeId, StoreId, StoreId),
@@ -146,6 +162,10 @@ pub(crate) struct Schedule {
     masters: BTreeMap<VolumeId, Master>,
     /// The volumes that rest, by when they are due.
     resting: BTreeSet<(BootTime, VolumeId)>,
+    /// When volumes may be due for an early snapshot.
+    early: BTreeSet<(BootTime, VolumeId)>,
+    /// The volumes that share the time for early snapshots, by when they last took of it.
+    charged: BTreeSet<(BootTime, VolumeId)>,
     /// The volumes whose snapshot waits for a place, by when they were due.
     waiting: BTreeSet<(BootTime, VolumeId)>,
     /// Volumes of which it is being found out whether they changed, by when that is late.
@@ -171,6 +191,8 @@ impl Schedule {
             config,
             masters: BTreeMap::new(),
             resting: BTreeSet::new(),
+            early: BTreeSet::new(),
+            charged: BTreeSet::new(),
             waiting: BTreeSet::new(),
             unsure: BTreeSet::new(),
             looking: None,
@@ -188,6 +210,9 @@ impl Schedule {
     pub(crate) fn step(&mut self, now: BootTime, jitter: u64, event: Event) -> Vec<Command> {
         match event {
             Event::Duties(duties) => self.set_duties(now, duties),
+            Event::Written(volume) => self.written(now, volume),
+            Event::EarlySuspended(volume, until) => self.suspend_early(volume, until),
+            Event::Covered { volume, complete_at, until } => self.cover(volume, complete_at, until),
             Event::Looked(result) => self.looked(now, &result),
             Event::Readying(volume) => drop(self.taking.remove(&volume)),
             Event::Snapshotted(volume, result) => {
@@ -207,6 +232,7 @@ impl Schedule {
                 );
                 self.sent(now, jitter, volume, to, result);
             }
+            Event::Acknowledged(volume, to, info) => self.acknowledged(now, volume, to, info),
             Event::ExtentIndex(volume, to, whole) => {
                 if let Some(target) = self.target(volume, to) {
                     target.begin(now, whole);
@@ -233,7 +259,8 @@ impl Schedule {
     pub(crate) fn next_deadline(&self) -> BootTime {
         let due = self.resting.first().filter(|_| self.looking.is_none()).map(|(at, _)| *at);
         let retry = self.retries.first().map(|(at, ..)| *at);
-        due.into_iter().chain(retry).min().unwrap_or(BootTime::NEVER)
+        let early = self.early.first().map(|(at, _)| *at);
+        due.into_iter().chain(retry).chain(early).min().unwrap_or(BootTime::NEVER)
     }
 
     /// How far those volumes have come whose progress changed since the last call. `None` for
@@ -290,11 +317,14 @@ impl Schedule {
             self.masters.insert(volume, Master::new(duty.epoch, duty.interval, stage, prune_at));
             self.enter(volume, stage);
             self.changed.insert(volume);
-        } else if let Stage::Rests(due) = stage {
-            self.rest(volume, due.min(now + duty.interval));
+        } else if let Stage::Rests(due) = stage
+            && due > now + duty.interval
+        {
+            self.rest(volume, now + duty.interval);
         }
         let Some(master) = self.masters.get_mut(&volume) else { return };
         master.interval = duty.interval;
+        master.early.is_allowed = duty.early;
         let same = master.targets.keys().eq(&duty.targets);
         master.targets.retain(|store, _| duty.targets.contains(store));
         for store in duty.targets {
@@ -328,6 +358,7 @@ impl Schedule {
         };
         if let Some(master) = self.masters.get_mut(&volume) {
             master.stage = stage;
+            master.is_postponed = false;
         }
     }
 
@@ -364,6 +395,8 @@ impl Schedule {
         };
         self.changed.insert(volume);
         self.rest(volume, due);
+        self.charge(now, volume, now - began, early::MIN_GAP);
+        self.plan_early(volume);
     }
 
     fn noticed(
@@ -426,12 +459,14 @@ impl Schedule {
         let relayed = target.way.through.take().is_some();
         match result {
             Ok(delivered) => {
+                let cost = delivered.cost;
                 if relayed && target.progress.acked >= Some(delivered.info.head) {
                     target.way.failed(now);
                 } else if relayed {
                     target.way.worked();
                 }
                 self.deliver(now, volume, to, delivered);
+                self.charge(now, volume, cost, Duration::ZERO);
             }
             Err(_) if relayed => target.way.failed(now),
             Err(error) => {
@@ -444,6 +479,18 @@ impl Schedule {
             }
         }
         self.changed.insert(volume);
+        self.offer(now, volume);
+    }
+
+    /// A stream to a busy volume's replica lasts for several snapshots, and its lag must not grow for all that time.
+    fn acknowledged(&mut self, now: BootTime, volume: VolumeId, to: StoreId, info: SnapshotInfo) {
+        // The end of the stream can overtake this.
+        let is_news = |target: &&mut Target| {
+            target.sending.is_some() && target.progress.acked < Some(info.head)
+        };
+        let Some(target) = self.target(volume, to).filter(is_news) else { return };
+        let delivered = Delivered { info, bytes: target.last_delta, cost: Duration::ZERO };
+        self.deliver(now, volume, to, delivered);
         self.offer(now, volume);
     }
 
@@ -465,11 +512,17 @@ impl Schedule {
             }
         }
         commands.extend(self.look(now));
+        self.begin_early(now);
         while self.taking.len() < self.takes {
             let Some((_, volume)) = self.waiting.first().copied() else { break };
             self.go(volume, Stage::Taken(now));
             self.taking.insert(volume);
-            commands.push(Command::Snapshot(volume));
+            let is_early = self.masters.get_mut(&volume).is_some_and(|master| master.early.begin());
+            commands.push(if is_early {
+                Command::Early(volume)
+            } else {
+                Command::Snapshot(volume)
+            });
         }
         while let Some((volume, to)) = self.outbox.next() {
             let master = self.masters.get_mut(&volume);

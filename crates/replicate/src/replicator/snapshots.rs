@@ -17,6 +17,17 @@ use crate::session::blocking;
 /// The snapshot that was taken, if anything had changed, and the newest one then.
 pub(super) type Taken = (Option<SnapshotInfo>, Option<SnapshotInfo>);
 
+/// Why a snapshot is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// Someone asked for it, and may rely on it being kept.
+    Request,
+    /// The interval has passed.
+    Interval,
+    /// The volume was written to, and the interval has not passed.
+    Write,
+}
+
 impl Replicator {
     /// Like [`Self::snapshot_now`], but `quiesce` freezes the writers, and the hooks always run. Returns the snapshot
     /// that has the volume's state, which is an earlier one if nothing has changed.
@@ -28,7 +39,7 @@ impl Replicator {
         volume: VolumeId,
         quiesce: Arc<dyn Quiesce>,
     ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (_, newest) = self.inner.snapshot(volume, Some(quiesce)).await?;
+        let (_, newest) = self.inner.snapshot(volume, Cause::Request, Some(quiesce)).await?;
         self.inner.tell(Event::Noticed(volume, newest.clone()));
         Ok(newest)
     }
@@ -51,10 +62,11 @@ impl Inner {
     pub(super) async fn snapshot(
         self: &Arc<Self>,
         volume: VolumeId,
+        cause: Cause,
         quiesce: Option<Arc<dyn Quiesce>>,
     ) -> Result<Taken, ReplicateError> {
         let Some(hooks) = self.hooks(volume) else {
-            return self.snapshot_as_is(volume, quiesce).await;
+            return self.snapshot_as_is(volume, cause, quiesce).await;
         };
         self.tell(Event::Readying(volume));
         let turn = self.turn(volume, Turn::Hooks).lock_owned().await;
@@ -69,7 +81,7 @@ impl Inner {
         self.readied.spawn(async move {
             let _turn = turn;
             let result = match hooks.before().await {
-                Ok(()) => inner.snapshot_as_is(volume, quiesce).await,
+                Ok(()) => inner.snapshot_as_is(volume, Cause::Request, quiesce).await,
                 Err(why) => Err(ReplicateError::NotReadied { volume, why }),
             };
             // Who waits for the snapshot does not wait for what follows it.
@@ -100,22 +112,31 @@ impl Inner {
     pub(super) async fn snapshot_as_is(
         &self,
         volume: VolumeId,
+        cause: Cause,
         quiesce: Option<Arc<dyn Quiesce>>,
     ) -> Result<Taken, ReplicateError> {
         let turn = self.turn(volume, Turn::Snapshot);
         let _turn = turn.lock().await;
+        let interim = locked(&self.interim).remove(&volume);
         let not_master = || ReplicateError::NotMaster(volume);
         let epoch = self.fence.may_write(volume).ok_or_else(not_master)?;
         if locked(&self.paused).contains(&volume) {
             return Ok((None, self.refresh(volume).await?));
         }
-        let (now, guid) = (self.clock.wall(), self.guid());
+        let now = self.clock.wall();
+        let guid = match interim.as_ref().filter(|_| cause == Cause::Write) {
+            Some(previous) => self.guid_after(previous, epoch, now),
+            None => self.guid(),
+        };
         let quiesce = quiesce.unwrap_or_else(|| self.quiesce(volume, epoch));
         let taken = blocking(&self.backend, move |backend| {
             backend.snapshot(volume, epoch, now, guid, &*quiesce)
         })
         .await
         .map_err(into_backend)?;
+        if let Some(interim) = taken.clone().or(interim).filter(|_| cause != Cause::Request) {
+            locked(&self.interim).insert(volume, interim);
+        }
         let newest = match &taken {
             Some(info) => {
                 self.note(volume, Some(info));

@@ -22,6 +22,7 @@ use crate::hooks::{Hooks, NoHooks, Still};
 use crate::model::Keep;
 
 mod causes;
+mod early;
 mod faults;
 mod flips;
 mod hooks;
@@ -262,6 +263,7 @@ impl Node {
             epoch: epoch(counter),
             interval: Duration::from_millis(interval_millis),
             targets: targets.iter().map(|node| node.id).collect(),
+            early: false,
             relays: BTreeMap::new(),
             quiesce: Arc::new(Still),
             hooks: Arc::new(NoHooks),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use flocker_base::WallTime;
 
+use super::interim::superseded_by;
 use crate::model::SnapshotInfo;
 
 /// A grid of moments in UTC, called marks. Of older history, only the state at each mark is kept.
@@ -45,11 +46,13 @@ pub(crate) fn before(at: WallTime, span: Duration) -> WallTime {
     WallTime::from_millis(at.as_millis().saturating_sub(flocker_base::clock::millis(span)))
 }
 
-/// Whether no snapshot was taken between these two.
-pub(crate) fn are_adjacent(earlier: &SnapshotInfo, later: &SnapshotInfo) -> bool {
+/// Whether no snapshot was taken between these two, except for those that the later one supersedes.
+#[must_use]
+pub fn are_adjacent(earlier: &SnapshotInfo, later: &SnapshotInfo) -> bool {
     // The first snapshot on another kind of storage has no parent, but the next number.
+    let distance = later.head.seq.0.saturating_sub(earlier.head.seq.0);
     later.parent == Some(earlier.guid)
-        || later.head.seq.0.checked_sub(1) == Some(earlier.head.seq.0)
+        || (1..=1 + u64::from(superseded_by(later))).contains(&distance)
 }
 
 /// A line of snapshots, oldest first, with the time at which each was replaced.

@@ -12,7 +12,7 @@ use super::SessionError;
 use super::pipe::Content;
 use super::wire::Link;
 use crate::bandwidth::Bandwidth;
-use crate::model::Guid;
+use crate::model::{Guid, SnapshotInfo};
 use crate::transport::Stream;
 
 /// Where a stream comes from.
@@ -29,6 +29,9 @@ pub(crate) trait Source: Sync {
 
     /// The peer has said what it makes of a stream on this base.
     fn ended(&self, base: Option<Guid>, ending: Ending);
+
+    /// The peer holds this snapshot durably, and the session goes on with a newer one.
+    fn acknowledged(&self, _snapshot: &SnapshotInfo) {}
 
     /// The snapshots that the peer must not skip on its way to the newest.
     fn named(&self) -> Vec<Guid> {

@@ -6,6 +6,7 @@
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use flocker_base::{BootTime, Clock};
@@ -65,6 +66,7 @@ pub(crate) fn from_backend(clock: Arc<dyn Clock>) -> (PipeWriter, mpsc::Receiver
         hasher: blake3::Hasher::new(),
         packer: Packer { effort: CompressionLevel::new(), zstd: None },
         last: clock.boot(),
+        working: Duration::ZERO,
         clock,
     };
     (writer, receiver)
@@ -140,12 +142,18 @@ pub(crate) struct PipeWriter {
     clock: Arc<dyn Clock>,
     /// When the last piece was taken.
     last: BootTime,
+    working: Duration,
 }
 
 impl PipeWriter {
     /// The hash of all that was written.
     pub(crate) fn checksum(&self) -> [u8; 32] {
         *self.hasher.finalize().as_bytes()
+    }
+
+    /// The time that it took to read and compress all that was written, without the waits for the link.
+    pub(crate) const fn working(&self) -> Duration {
+        self.working
     }
 }
 
@@ -176,6 +184,7 @@ impl Write for PipeWriter {
         let taken = self.clock.boot();
         let (working, waiting) = (ready.saturating_since(self.last), taken.saturating_since(ready));
         self.last = taken;
+        self.working += working;
         self.packer.effort.learn(Spent { raw, packed, working, waiting });
         Ok(())
     }

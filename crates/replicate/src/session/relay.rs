@@ -8,6 +8,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_base::{Epoch, StoreId, VolumeId};
 
@@ -58,5 +59,5 @@ pub(crate) async fn relay<S: Stream>(
     let info = line.into_iter().find(|info| info.guid == held).ok_or_else(|| {
         SessionError::Protocol("it has a snapshot that is not in this node's history".to_owned())
     })?;
-    Ok(Delivered { info, bytes: 0 })
+    Ok(Delivered { info, bytes: 0, cost: Duration::ZERO })
 }

@@ -2,6 +2,7 @@
 //! receiver lacks, and counts only what the receiver acknowledges as durable.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flocker_base::{Epoch, VolumeId};
@@ -46,6 +47,14 @@ pub(crate) struct Delivered {
     pub(crate) info: SnapshotInfo,
     /// Bytes of content that were sent for it.
     pub(crate) bytes: u64,
+    /// The time that this node worked to send them.
+    pub(crate) cost: Duration,
+}
+
+/// What one stream took, as in [`Delivered`].
+pub(super) struct Sent {
+    bytes: u64,
+    cost: Duration,
 }
 
 /// Opens a push: brings the peer up to the newest snapshot, and answers which one it then holds: an older one if
@@ -93,7 +102,8 @@ pub(crate) async fn give<S: Stream>(
         Message::Have { held, partial } => (held, partial),
         other => return Err(unexpected(&other, doing)),
     };
-    let (mut bytes, mut last) = (0, None);
+    let mut total = Sent { bytes: 0, cost: Duration::ZERO };
+    let mut last = None;
     let mut planner = Planner { backend, volume, source, kept: Vec::new() };
     for _round in 0..ROUNDS {
         right.check(volume)?;
@@ -109,6 +119,7 @@ pub(crate) async fn give<S: Stream>(
         if theirs >= newest.head {
             return Err(SessionError::Ahead { volume, theirs, ours: newest.head });
         }
+        last.iter().for_each(|snapshot| source.acknowledged(snapshot));
         let (base, mut to) = choose(&line, &held, partial.take());
         // A candidate that fetches the newest snapshot for a failover has no time for others.
         if to == newest.guid && matches!(right, Right::Master(..)) {
@@ -129,18 +140,20 @@ pub(crate) async fn give<S: Stream>(
         if let Some(ending) = ending_of(&sent) {
             source.ended(header.base, ending);
         }
-        bytes += sent?;
+        let sent = sent?;
+        total.bytes += sent.bytes;
+        total.cost += sent.cost;
         held.push(header.snapshot.ancestor());
         last = Some(header.snapshot);
     }
     let info = last.ok_or(SessionError::Nothing(volume))?;
     link.send(&Message::Done).await?;
     link.close().await;
-    Ok(Delivered { info, bytes })
+    Ok(Delivered { info, bytes: total.bytes, cost: total.cost })
 }
 
 /// What the taker made of a stream, unless that was cut or not its turn.
-const fn ending_of(sent: &Result<u64, SessionError>) -> Option<Ending> {
+const fn ending_of(sent: &Result<Sent, SessionError>) -> Option<Ending> {
     match sent {
         Ok(_) => Some(Ending::Taken),
         Err(SessionError::Refused { reason: Reason::BadStream, .. }) => Some(Ending::NotSound),
@@ -200,7 +213,7 @@ pub(super) async fn send_one<S: Stream>(
     header: &StreamHeader,
     right: &Right<'_>,
     source: &dyn Source,
-) -> Result<u64, SessionError> {
+) -> Result<Sent, SessionError> {
     let outlet = source.outlet();
     let volume = header.snapshot.volume;
     link.send(&Message::Offer(Box::new(header.clone()))).await?;
@@ -214,7 +227,7 @@ pub(super) async fn send_one<S: Stream>(
         let (backend, header) = (backend.clone(), header.clone());
         tokio::task::spawn_blocking(move || {
             let sent = backend.send_rest(&header, offset, &token, &mut writer);
-            sent.map(|()| writer.checksum())
+            sent.map(|()| (writer.checksum(), writer.working()))
         })
     };
     let (mut broken, mut bytes) = (None, 0);
@@ -245,7 +258,7 @@ pub(super) async fn send_one<S: Stream>(
     if let Some(error) = broken {
         return Err(link.reason_for(error).await);
     }
-    let checksum = sent?;
+    let (checksum, cost) = sent?;
     right.check(volume)?;
     if let Err(error) = link.send(&Message::End { checksum }).await {
         return Err(link.reason_for(error).await);
@@ -257,7 +270,7 @@ pub(super) async fn send_one<S: Stream>(
         drop(tokio::task::spawn_blocking(move || backend.will_build_on(volume, guid)));
     }
     match link.message(link.config().commit, doing).await? {
-        Message::Ack { guid, .. } if guid == header.snapshot.guid => Ok(bytes),
+        Message::Ack { guid, .. } if guid == header.snapshot.guid => Ok(Sent { bytes, cost }),
         other => Err(unexpected(&other, doing)),
     }
 }

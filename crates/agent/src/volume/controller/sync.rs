@@ -3,11 +3,12 @@
 
 use flocker_base::{ServiceId, VolumeId};
 use flocker_gossip::lease::VolumeFacts;
-use flocker_gossip::model::{VolumeSpec, VoterConfig};
+use flocker_gossip::model::{VolumePolicy, VolumeSpec, VoterConfig};
 use flocker_placement::relays::relays;
 use flocker_replicate::Duty;
 
 use super::Controller;
+use crate::context::capabilities::{self, Capability};
 use crate::context::replicas::replica_nodes;
 use crate::volume::lag::writes;
 use crate::volume::{hooks, services};
@@ -16,7 +17,8 @@ impl Controller {
     /// Notes what this node owes the volume's replicas; says whether that is something else than before.
     pub(super) fn owe(&mut self, spec: &VolumeSpec) -> bool {
         let terms = |(duty, service): &(Duty, Vec<ServiceId>)| {
-            (duty.epoch, duty.interval, duty.targets.clone(), duty.relays.clone(), service.clone())
+            let pace = (duty.interval, duty.early);
+            (duty.epoch, pace, duty.targets.clone(), duty.relays.clone(), service.clone())
         };
         let duty = self.duty(spec);
         let before = self.duties.get(&spec.id).map(terms);
@@ -90,11 +92,20 @@ impl Controller {
             volume: spec.id,
             epoch,
             interval: spec.policy.snapshot_interval,
+            early: self.may_be_early(&spec.policy),
             targets,
             relays,
             quiesce: services::quiesce(&self.cx, spec.id, &service),
             hooks: hooks::of(&self.cx, &self.hook_state, spec.id),
         };
         Some((duty, service))
+    }
+
+    /// A chosen interval is kept to, and hooks run no more often than the interval says. Release 0.5.0 would keep
+    /// every early snapshot.
+    fn may_be_early(&self, policy: &VolumePolicy) -> bool {
+        policy.snapshot_interval == VolumePolicy::default().snapshot_interval
+            && policy.hooks.is_empty()
+            && capabilities::require(&self.cx, Capability::Keeping).is_ok()
     }
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use flocker_base::{BootTime, Epoch, Head, StoreId};
 
+use super::early::Early;
 use super::relay::Way;
 use super::{Delivered, ScheduleConfig};
 use crate::model::{Guid, ReplicaProgress, SnapshotInfo};
 
 /// Snapshots of which it is remembered when they were the newest.
-const RECENT: usize = 32;
+const RECENT: usize = 160;
 /// A volume that changed so many times in a row surely did again.
 const CHANGES_ALL_THE_TIME: u32 = 2;
 
@@ -38,6 +39,10 @@ pub(super) struct Master {
     /// The snapshot before the newest, and the last time it was all that there was.
     pub(super) previous: Option<(Head, BootTime)>,
     pub(super) stage: Stage,
+    pub(super) early: Early,
+    /// Until when it needs no snapshot, and whether it rests only for that reason.
+    pub(super) covered_until: BootTime,
+    pub(super) is_postponed: bool,
     pub(super) failures: u32,
     pub(super) error: Option<String>,
     pub(super) since_pruned: u32,
@@ -67,6 +72,8 @@ pub(super) struct Target {
     pub(super) retry_at: Option<BootTime>,
     /// By which way it gets what is new.
     pub(super) way: Way,
+    /// It has all writes up to then, whichever snapshot it holds.
+    pub(super) covered_at: Option<BootTime>,
     /// Since when it is a target.
     pub(super) since: BootTime,
     /// Its base is not kept any longer.
@@ -82,12 +89,7 @@ impl Master {
         self.interval.min(Duration::from_secs(if self.newest.is_some() { 300 } else { 5 }))
     }
 
-    pub(super) const fn new(
-        epoch: Epoch,
-        interval: Duration,
-        stage: Stage,
-        prune_at: BootTime,
-    ) -> Self {
+    pub(super) fn new(epoch: Epoch, interval: Duration, stage: Stage, prune_at: BootTime) -> Self {
         Self {
             epoch,
             interval,
@@ -95,6 +97,9 @@ impl Master {
             recent: VecDeque::new(),
             previous: None,
             stage,
+            early: Early::default(),
+            covered_until: BootTime::ZERO,
+            is_postponed: false,
             failures: 0,
             error: None,
             since_pruned: 0,
@@ -131,13 +136,13 @@ impl Master {
         for target in self.targets.values_mut() {
             let held = target.progress.acked_guid;
             let known = self.recent.iter().find(|(guid, _)| Some(*guid) == held);
-            target.progress.whole_until =
-                known.map(|(_, until)| *until).or(target.progress.whole_until);
+            let until = known.map(|(_, until)| *until).or(target.progress.whole_until);
+            target.progress.whole_until = until.max(target.covered_at);
         }
     }
 
     /// Whether the newest snapshot is of this epoch, and the last attempt at one went well.
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         let newest = self.newest.as_ref();
         self.failures == 0 && newest.is_some_and(|newest| newest.head.epoch >= self.epoch)
     }
@@ -201,7 +206,7 @@ impl Target {
     }
 
     pub(super) fn deliver(&mut self, now: BootTime, delivered: Delivered) {
-        let Delivered { info, bytes } = delivered;
+        let Delivered { info, bytes, .. } = delivered;
         match self.progress.acked_guid {
             // It still had it, or got all of it anew: neither is a delta.
             Some(held) if held == info.guid => {}

@@ -35,6 +35,11 @@ impl Schedule {
             .collect();
         let mut ask = Vec::new();
         for (due, volume) in due {
+            let covered_until = self.masters.get(&volume).map(|master| master.covered_until);
+            if let Some(until) = covered_until.filter(|until| now < *until) {
+                self.postpone(volume, until);
+                continue;
+            }
             let due = due.min(now);
             self.becomes_unsure(now, volume);
             if self.masters.get(&volume).is_some_and(Master::is_to_be_asked) {
@@ -66,6 +71,7 @@ impl Schedule {
                 let due = together(now, master.interval);
                 self.rest(volume, due);
                 self.is_sure(volume);
+                self.plan_early(volume);
                 self.prune_in_time(now, volume);
             }
         }

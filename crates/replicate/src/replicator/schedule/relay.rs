@@ -80,6 +80,7 @@ impl Master {
 impl Schedule {
     /// Lets a stream wait for each replica that lacks the newest snapshot.
     pub(super) fn offer(&mut self, now: BootTime, volume: VolumeId) {
+        self.plan_early(volume);
         let Some(master) = self.masters.get_mut(&volume) else { return };
         let Some(newest) = master.newest.as_ref().map(|info| (info.guid, info.bytes)) else {
             return;

@@ -4,6 +4,8 @@ use flocker_base::{Head, WallTime};
 
 use super::*;
 
+mod early;
+
 const V: VolumeId = VolumeId::from_bytes([1; 16]);
 const A: StoreId = StoreId::from_bytes([2; 16]);
 const B: StoreId = StoreId::from_bytes([3; 16]);
@@ -24,6 +26,7 @@ fn relayed(counter: u64, targets: &[StoreId], relays: &[(StoreId, StoreId)]) -> 
         volume: V,
         epoch: Epoch::new(0, counter),
         interval: Duration::from_secs(5),
+        early: false,
         targets: targets.iter().copied().collect(),
         relays: relays.iter().copied().collect(),
     }])
@@ -46,7 +49,7 @@ fn taken(number: u8) -> Event {
 }
 
 fn sent(to: StoreId, number: u8) -> Event {
-    Event::Sent(V, to, Ok(Delivered { info: snapshot(number), bytes: 100 }))
+    Event::Sent(V, to, Ok(Delivered { info: snapshot(number), bytes: 100, cost: Duration::ZERO }))
 }
 
 fn failed(to: StoreId, reached: bool) -> Event {
@@ -144,6 +147,7 @@ fn a_thousand_volumes_share_a_query_and_snapshots_are_bounded() {
         volume: volume(n),
         epoch: Epoch::new(0, 1),
         interval: Duration::from_secs(5),
+        early: false,
         targets: BTreeSet::new(),
         relays: BTreeMap::new(),
     });
@@ -188,6 +192,7 @@ fn a_service_that_is_being_readied_keeps_no_other_from_its_snapshot() {
         volume,
         epoch: Epoch::new(0, 1),
         interval: Duration::from_secs(5),
+        early: false,
         targets: BTreeSet::new(),
         relays: BTreeMap::new(),
     });
@@ -383,7 +388,7 @@ fn what_others_did_counts_and_is_not_done_again() {
     let noticed = Event::Noticed(V, Some(snapshot(2)));
     assert_eq!(core.step(at(3000), EVEN, noticed), [Command::Send(V, A)]);
     assert!(core.next_deadline() >= at(7750), "the interval begins anew");
-    let reached = Delivered { info: snapshot(2), bytes: 1 };
+    let reached = Delivered { info: snapshot(2), bytes: 1, cost: Duration::ZERO };
     core.step(at(3001), EVEN, Event::Reached(V, A, reached));
     let progress = core.progress(V).expect("known");
     assert_eq!(progress.replicas[&A].acked, Some(snapshot(2).head));
@@ -677,7 +682,7 @@ fn replicas_wait_while_a_volume_is_handed_over_and_no_longer_than_was_said() {
         for event in [
             Event::Deferred(V, at(1000)),
             Event::Noticed(V, Some(snapshot(2))),
-            Event::Reached(V, A, Delivered { info: snapshot(2), bytes: 100 }),
+            Event::Reached(V, A, Delivered { info: snapshot(2), bytes: 100, cost: Duration::ZERO }),
             Event::Resumed(V, at(999)),
         ] {
             assert_eq!(core.step(at(3), EVEN, event), []);
@@ -721,4 +726,25 @@ fn a_target_that_got_a_newer_snapshot_than_expected_is_not_sent_to_again() {
     assert_eq!(core.step(at(1), EVEN, taken(1)), [Command::Send(V, A)]);
     assert!(core.step(at(2), EVEN, sent(A, 2)).is_empty());
     assert_eq!(core.step(at(3), EVEN, Event::Noticed(V, Some(snapshot(3)))), [Command::Send(V, A)]);
+}
+
+#[test]
+fn a_replica_does_not_seem_to_lag_for_the_whole_of_a_stream_of_several_snapshots() {
+    let mut core = schedule();
+    core.step(at(0), EVEN, duty(1, &[A]));
+    core.step(at(0), EVEN, taken(1));
+    let lag = |core: &Schedule, now| {
+        let progress = core.progress(V).expect("known");
+        progress.lag(&progress.replicas[&A], now).expect("known")
+    };
+    for number in 1..8 {
+        let now = at(u64::from(number) * 10_000);
+        core.step(now, EVEN, Event::Noticed(V, Some(snapshot(number + 1))));
+        let commands = core.step(now, EVEN, Event::Acknowledged(V, A, snapshot(number)));
+        assert!(!commands.contains(&Command::Send(V, A)), "the stream goes on");
+        assert_eq!(lag(&core, now), Duration::from_secs(10));
+    }
+    core.step(at(80_000), EVEN, sent(A, 8));
+    core.step(at(80_000), EVEN, Event::Acknowledged(V, A, snapshot(7)));
+    assert_eq!(core.progress(V).expect("known").replicas[&A].acked, Some(snapshot(8).head));
 }

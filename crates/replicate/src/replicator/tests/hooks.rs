@@ -43,6 +43,7 @@ fn hooked(node: &Node, live: &Path) -> Arc<Writes> {
         epoch: epoch(1),
         interval: Duration::from_secs(3600),
         targets: Vec::new(),
+        early: false,
         relays: BTreeMap::new(),
         quiesce: Arc::new(Still),
         hooks: hooks.clone(),

@@ -9,6 +9,7 @@ fn duty(relays: &[(&Node, &Node)], targets: &[&Node]) -> Duty {
         epoch: epoch(1),
         interval: Duration::from_millis(10),
         targets: targets.iter().map(|node| node.id).collect(),
+        early: false,
         relays: relays.iter().map(|(to, relay)| (to.id, relay.id)).collect(),
         quiesce: Arc::new(Still),
         hooks: Arc::new(NoHooks),
