@@ -23,6 +23,7 @@ pub mod handover;
 pub mod hooks;
 mod lag;
 pub mod log_directory;
+pub mod log_prefill;
 mod lost_copy;
 mod members;
 pub mod observe;

@@ -260,9 +260,24 @@ pub trait Backend: Send + Sync + Debug {
     /// [`BackendError::NoVolume`], or what the disk said.
     fn live(&self, volume: VolumeId) -> Result<Option<PathBuf>>;
 
-    /// Moves one directory of a writable volume, a database's log, to the node's own file system, and mounts it at its
-    /// place in the live folder. Snapshots still contain it. Nothing may be writing to it.
-    /// Returns `false` if the directory is missing or empty. One that is split already stays so, unless its disk is full.
+    /// Whether the volume's storage and this node's file system allow [`Backend::split_log`].
+    fn can_split_log(&self, _volume: VolumeId) -> bool {
+        false
+    }
+
+    /// Copies the newest snapshot's log to the node's own file system, so that a later [`Backend::split_log`] has
+    /// little left to copy. `None` deletes that copy. Streams and snapshots do not wait for it.
+    ///
+    /// # Errors
+    /// As [`Backend::split_log`].
+    fn prefill_log(&self, _volume: VolumeId, _log: Option<&Path>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Moves a database's log to the node's own file system, and mounts it at its place in the live folder. The log is
+    /// a directory, or `ib_logfile0` with the files that continue it. Snapshots still contain it. Nothing may be
+    /// writing to it.
+    /// Returns `false` if the log is missing or empty. One that is split already stays so, unless its disk is full.
     ///
     /// [`Backend::demote`], [`Backend::rollback`] and a change of storage end the split.
     ///
@@ -282,7 +297,7 @@ pub trait Backend: Send + Sync + Debug {
         Ok(())
     }
 
-    /// The directory that is split off, relative to the live folder.
+    /// The log that is split off, relative to the live folder.
     ///
     /// # Errors
     /// [`BackendError::NoVolume`], or what the disk said.

@@ -38,6 +38,7 @@ use crate::watch::{Place, Watcher};
 mod apply;
 mod census;
 mod checkpoint;
+mod extents;
 mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -117,6 +118,7 @@ impl BtrfsBackend {
                 volume::remove(&path)?;
             }
         }
+        log::remove_strays(&logs, &volumes);
         // What a process before this one wrote last shows in the subvolumes' generations from now on.
         subvolume::flush(&folder)?;
         Ok(Self {
@@ -298,6 +300,17 @@ impl Backend for BtrfsBackend {
 
     fn live(&self, volume: VolumeId) -> Result<Option<PathBuf>> {
         self.volume(volume)?.live()
+    }
+
+    fn can_split_log(&self, _volume: VolumeId) -> bool {
+        log::is_on_suitable_file_system(&self.logs)
+    }
+
+    fn prefill_log(&self, volume: VolumeId, log: Option<&Path>) -> Result<()> {
+        match self.volume(volume) {
+            Err(BackendError::NoVolume(_)) if log.is_none() => Ok(()),
+            opened => opened?.prefill_log(log),
+        }
     }
 
     fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {

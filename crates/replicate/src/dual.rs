@@ -348,6 +348,14 @@ impl Backend for DualBackend {
         self.current(volume)?.live(volume)
     }
 
+    fn can_split_log(&self, volume: VolumeId) -> bool {
+        self.current(volume).is_ok_and(|backend| backend.can_split_log(volume))
+    }
+
+    fn prefill_log(&self, volume: VolumeId, log: Option<&Path>) -> Result<()> {
+        self.pool.prefill_log(volume, log.filter(|_| self.can_split_log(volume)))
+    }
+
     fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {
         self.exclusively(volume, |copies| copies.current.split_log(volume, directory))
     }

@@ -232,7 +232,8 @@ async fn answer(cx: &Arc<Features>, from: StoreId, request: Request) -> Result<R
         Request::Condition => Ok(Reply::Condition(own_condition(cx))),
         Request::HaveImage { volume, image } => have_image(cx, volume, &image).await,
         Request::Prepare { volume, next } => {
-            let prepared = services::prepare(cx, volume, next).await;
+            let filling = flocker_agent::volume::log_prefill::fill(cx, volume);
+            let (prepared, ()) = tokio::join!(services::prepare(cx, volume, next), filling);
             prepared.map(|()| Reply::Done).map_err(|error| ApiError::internal(error.to_string()))
         }
         Request::Amend(amendment) => pending_edits::answer(cx, amendment),

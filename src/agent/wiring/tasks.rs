@@ -125,6 +125,7 @@ impl Agent {
         self.spawn("upkeep", |cx, stop| maintenance::run(cx.shared(), stop));
         self.spawn("disk", |cx, stop| maintenance::disk_health::watch_disk(cx.shared(), stop));
         self.spawn("presence", |cx, stop| volume::presence::watch(cx.shared(), stop));
+        self.spawn("log copies", |cx, stop| volume::log_prefill::run(cx.shared(), stop));
         #[cfg(target_env = "gnu")]
         self.supervisor.spawn("heap", maintenance::heap::run);
         self.spawn("pool", |cx, stop| maintenance::space::watch_pool(cx.shared(), stop));

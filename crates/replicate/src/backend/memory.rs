@@ -15,45 +15,29 @@ use rustix::io::Errno;
 use crate::backend::Backend;
 use crate::backend::history::{Destination, first_base};
 use crate::error::{BackendError, Result};
-use crate::hooks::{Frozen, Quiesce};
+use crate::hooks::Quiesce;
 use crate::model::{
     Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage, short_guid,
 };
 use crate::retention::Retention;
 use crate::space::PoolSpace;
 
+mod failures;
 mod gate;
 mod history;
 mod line;
 mod live;
 mod losses;
+mod snapshots;
 mod tree;
 
+pub use failures::Operation;
 use flocker_base::sync::locked;
 pub use gate::Held;
 use line::{Kept, Memory, acceptable, info};
 #[doc(hidden)]
 pub use losses::DiskImage;
 use tree::{Tree, encoded, write_tree};
-
-/// The operations that a test can hold, or let fail.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
-    /// Taking a snapshot.
-    Snapshot,
-    /// Sending a stream.
-    Send,
-    /// Completing the receipt of a stream.
-    Receive,
-    /// Bringing a live folder up to date.
-    Settle,
-    /// Rolling back, which also makes a branch.
-    Rollback,
-    /// Pruning.
-    Prune,
-    /// Writing to see whether the disk still takes anything.
-    Probe,
-}
 
 /// Volumes in memory.
 #[derive(Debug)]
@@ -85,37 +69,9 @@ impl MemoryBackend {
         })
     }
 
-    /// Lets the next so many attempts at the operation fail with a full disk; those to write to it at all
-    /// with a broken one.
-    pub fn fail(&self, operation: Operation, times: u32) {
-        locked(&self.failures).insert(operation, times);
-    }
-
-    /// Reports a write to a live folder, as the kernel does for other backends.
-    pub fn report_write(&self, volume: VolumeId) {
-        let waker = locked(&self.wakers).remove(&volume);
-        waker.into_iter().for_each(Waker::wake);
-    }
-
     /// Sets the space that it reports.
     pub fn set_space(&self, space: PoolSpace) {
         *locked(&self.space) = Some(space);
-    }
-
-    /// How many of the failures asked for are still to come.
-    pub fn failures_left(&self, operation: Operation) -> u32 {
-        locked(&self.failures).get(&operation).copied().unwrap_or(0)
-    }
-
-    fn may(&self, operation: Operation) -> Result<()> {
-        self.pass_gate(operation);
-        match locked(&self.failures).get_mut(&operation) {
-            Some(left) if *left > 0 => {
-                *left -= 1;
-                Err(BackendError::Full { action: "write", path: "memory".into() })
-            }
-            _ => Ok(()),
-        }
     }
 
     fn folder(&self, volume: VolumeId) -> PathBuf {
@@ -160,31 +116,7 @@ impl Backend for MemoryBackend {
         guid: Guid,
         quiesce: &dyn Quiesce,
     ) -> Result<Option<SnapshotInfo>> {
-        self.may(Operation::Snapshot)?;
-        let _frozen = Frozen::new(quiesce);
-        self.with(volume, |memory| {
-            if !memory.writable {
-                return Err(BackendError::NotWritable(volume));
-            }
-            let newest = memory.line.last();
-            let head = newest.map_or(Head::NONE, |kept| kept.info.head);
-            if memory.base != memory.newest() {
-                return Err(BackendError::Superseded { volume, newest: head });
-            }
-            if head.epoch > epoch {
-                return Err(BackendError::StaleEpoch { volume, epoch, newest: head.epoch });
-            }
-            self.require_log(volume, memory)?;
-            let tree = self.capture(volume)?;
-            if newest.is_some_and(|kept| kept.tree == tree && head.epoch == epoch) {
-                return Ok(None);
-            }
-            let head = Head::new(epoch, head.seq.0 + 1);
-            let info = info(volume, head, guid, memory.newest(), now, &tree);
-            memory.push(Kept { info: info.clone(), tree });
-            memory.base = Some(guid);
-            Ok(Some(info))
-        })
+        self.take_snapshot(volume, epoch, now, guid, quiesce)
     }
 
     fn snapshot_after(&self, volume: VolumeId, after: Head, keep: &Keep) -> Result<SnapshotInfo> {
@@ -403,6 +335,10 @@ impl Backend for MemoryBackend {
         })
     }
 
+    fn can_split_log(&self, _volume: VolumeId) -> bool {
+        true
+    }
+
     fn split_log(&self, volume: VolumeId, directory: &Path) -> Result<bool> {
         self.with(volume, |memory| Ok(self.note_split(volume, memory, directory)))
     }
@@ -449,29 +385,7 @@ impl Backend for MemoryBackend {
         guid: Guid,
         keep: &Keep,
     ) -> Result<SnapshotInfo> {
-        self.may(Operation::Rollback)?;
-        self.with(volume, |memory| {
-            if !memory.writable {
-                return Err(BackendError::NotWritable(volume));
-            }
-            let no = || BackendError::NoSnapshot { volume, guid: to };
-            let tree = memory.find(&to).ok_or_else(no)?.tree.clone();
-            let before = self.capture(volume)?;
-            let newest = memory.line.last().map_or(Head::NONE, |kept| kept.info.head);
-            let head = Head::new(keep.epoch, newest.seq.0 + 1);
-            let parent = memory.newest();
-            let kept = Kept {
-                info: info(volume, head, keep.guid, parent, keep.now, &before),
-                tree: before,
-            };
-            memory.set_aside(&keep.name, parent, keep.now, vec![kept]);
-            let info = info(volume, head, guid, parent, keep.now, &tree);
-            memory.log = None;
-            write_tree(&self.folder(volume), &tree)?;
-            memory.push(Kept { info: info.clone(), tree });
-            memory.base = Some(guid);
-            Ok(info)
-        })
+        self.roll_back(volume, to, guid, keep)
     }
 
     fn clone_volume(

@@ -1,5 +1,5 @@
-//! Keeps one directory of a writable volume, a database's log, on the node's own file system, where a sync costs
-//! less (docs/adr/0055).
+//! Keeps a database's log on the node's own file system, where a sync costs less (docs/adr/0055). The log is one
+//! directory of a writable volume, as below, or InnoDB's files (`links`).
 //!
 //! ```text
 //!   <logs>/<volume>-<suffix>             the log; it is mounted on the placeholder
@@ -14,94 +14,80 @@
 //! - It is deleted only when the record says that it is not. A copy that no record names is never deleted.
 
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use flocker_base::sync::locked;
 use flocker_base::{VolumeId, durable};
 
-use self::placeholder::Place;
+use self::place::{Place, Usage};
 use super::record::{Live, Record, Split};
 use super::volume::{STAGED, Volume, Work};
 use super::{BtrfsBackend, subvolume};
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
-use crate::fs::mirror::{self, Mirror, Target};
-use crate::fs::scan::{self, Seen, SeenKind};
-use crate::fs::{page_cache, path, reserve, writers};
+use crate::fs::mirror::{self, Mirror, Source};
+use crate::fs::scan::{self, SeenKind};
+use crate::fs::{path, reserve, writers};
 use crate::model::short_guid;
 
 mod age;
 mod capture;
+mod links;
+mod original;
+mod place;
 mod placeholder;
+mod prefill;
 
 pub(super) use age::Watch;
 pub(super) use capture::reveal;
+pub(super) use original::is_on_suitable_file_system;
+pub(super) use prefill::remove_strays;
 
-/// A service waits while its log is copied.
+/// The most that is copied while a service waits to start.
 const MAX_GIB: u64 = 2;
-const MAX_FILES: usize = 10_000;
-/// A log needs this much room to grow, or a tenth of its disk. It is PostgreSQL's default `max_wal_size`.
-const GROWTH_BYTES: u64 = 1 << 30;
 /// Begins the name of a copy that is being made or deleted, so that nobody takes it for the log.
 const INCOMPLETE: &str = ".incomplete-";
-/// ext4, XFS, tmpfs and overlayfs, for which [`writers::wait`] holds. On btrfs there is nothing to gain.
-const FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x0102_1994, 0x794C_7630];
 
 impl Volume {
     /// The log's path in the volume, while it is split.
     pub(super) fn log_directory(&self) -> Result<Option<PathBuf>> {
         let record = self.record();
-        let Some(split) = record.split() else { return Ok(None) };
-        Ok(Some(self.at_place(split, "find the log in", |place| Ok(place.path()))?))
+        let live = self.path("live");
+        let found = record.split().map(|split| place::path(&live, split)).transpose();
+        found.map_err(|error| BackendError::io("find the log in", live, error))
     }
 
-    pub(super) fn split_log(&self, directory: &Path) -> Result<bool> {
-        let bytes = directory.as_os_str().as_bytes();
-        let (parent, name) = path::check_path(bytes)
-            .and_then(|()| path::split(bytes).ok_or("the path is empty"))
-            .map_err(|why| self.unsuitable(directory, why))?;
-        // A log whose disk is full returns to the pool.
-        let is_full = reserve::room(&self.logs).is_ok_and(|room| room == 0);
-        if !is_full && self.log_directory()?.as_deref() == Some(directory) {
+    pub(super) fn split_log(&self, log: &Path) -> Result<bool> {
+        self.parent_and_name(log)?;
+        if self.stays_split(log)? {
             return self.mount_log().map(|()| true);
         }
         let mut work = self.work();
         self.join_log(&mut work)?;
         self.writable()?;
         let live = self.path("live");
-        let failed = |error| BackendError::io("open", live.join(directory), error);
-        let top = Root::open(&live).map_err(failed)?;
-        let source = match top.folder(bytes) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            Err(error) if path::vanished(&error) => {
-                return Err(self.unsuitable(directory, "its path has a file or a symbolic link"));
-            }
-            opened => Root::new(opened.map_err(failed)?, live.join(directory)),
-        };
-        let all = scan::walk(&source)?;
-        // A program that initialises its directory may refuse a mount point.
-        let [root, _, ..] = all.as_slice() else { return Ok(false) };
-        self.check_suitable(directory, &all)?;
+        let Some(original) = self.find_original(&live, log)? else { return Ok(false) };
+        self.check_suitable(&live, log, &original.all, MAX_GIB)?;
+        let source = original.source();
         require_unused(&source)?;
         let info = subvolume::info(&live)?;
-        let parent = top.folder(parent).and_then(|parent| File::from(parent).metadata());
         let split = Split {
             id: format!("{}-{}-{}", self.id, short_guid(&info.uuid), info.generation),
-            parent_inode: parent.map_err(failed)?.ino(),
-            name: name.to_vec(),
-            inode: root.signature.ino,
+            parent_inode: original.parent_inode,
+            name: original.name.clone(),
+            inode: original.all.first().map_or(0, |first| first.signature.ino),
             is_outside: false,
+            files: original.files.clone(),
         };
         if subvolume::exists(&self.logs.join(&split.id))? {
             let exists = io::ErrorKind::AlreadyExists;
             return Err(BackendError::io("create", self.logs.join(&split.id), exists));
         }
         self.commit_log(&mut work, Some(split.clone()))?;
-        if let Err(error) = self.move_outside(&mut work, &source, split) {
+        if let Err(error) = self.move_outside(&mut work, log, &source, split) {
             if let Err(error) = self.finish_join(&mut work) {
                 tracing::warn!(volume = %self.id, %error, "cannot undo the split of a log yet");
             }
@@ -110,51 +96,38 @@ impl Volume {
         self.mount_log().map(|()| true)
     }
 
-    fn unsuitable(&self, directory: &Path, why: &str) -> BackendError {
-        let what = format!("{} cannot be its log directory: {why}", directory.display());
-        BackendError::Unsupported { volume: self.id, what }
+    fn stays_split(&self, log: &Path) -> Result<bool> {
+        let record = self.record();
+        let Some(split) = record.split() else { return Ok(false) };
+        // A log whose disk is full returns to the pool.
+        let is_full = reserve::room(&self.logs).is_ok_and(|room| room == 0);
+        let is_linked = split.files.is_empty() || self.log_usage(split)? == Usage::InUse;
+        Ok(!is_full && is_linked && self.log_directory()?.as_deref() == Some(log))
     }
 
-    fn check_suitable(&self, directory: &Path, all: &[Seen]) -> Result<()> {
-        let failed = |error| BackendError::io("create", &self.logs, error);
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.logs).map_err(failed)?;
-        let kind = rustix::fs::statfs(&self.logs).map_err(|errno| failed(errno.into()))?.f_type;
-        let live = self.path("live");
-        let device = fs::metadata(&live).map_err(|e| BackendError::io("inspect", &live, e))?.dev();
-        let bytes = all.iter().map(|seen| seen.signature.size).fold(0, u64::saturating_add);
-        let why = if !u32::try_from(kind).is_ok_and(|kind| FILE_SYSTEMS.contains(&kind)) {
-            format!("{} is not on ext4 or XFS", self.logs.display())
-        } else if all.iter().any(|seen| seen.signature.dev != device) {
-            "it involves another subvolume or mount".to_owned()
-        } else if all.iter().any(|seen| seen.kind == SeenKind::File && seen.signature.links > 1) {
-            "it contains hard links".to_owned()
-        } else if bytes > MAX_GIB << 30 || all.len() > MAX_FILES {
-            format!("it holds more than {MAX_GIB} GiB or {MAX_FILES} files")
-        } else {
-            let disk = reserve::pool_space(&self.logs)?;
-            let growth = GROWTH_BYTES.min((disk.used_bytes + disk.free_bytes) / 10);
-            return reserve::has_room(&self.logs, bytes + growth);
-        };
-        Err(self.unsuitable(directory, &why))
+    fn log_usage(&self, split: &Split) -> Result<Usage> {
+        self.at_place(split, "inspect the log in", |place| place.usage())
     }
 
-    fn move_outside(&self, work: &mut Work, source: &Root, split: Split) -> Result<()> {
-        let path = incomplete(&self.logs, &split);
-        let outside = fs::create_dir(&path)
-            .and_then(|()| Root::open(&path))
-            .map_err(|error| BackendError::io("create", &path, error))?;
-        scan::unlock_all(source);
-        let flush = |file: File| {
-            page_cache::begin_writing(file);
-            Ok(())
-        };
-        // A write into a hole would make each sync commit the file system's journal.
-        let target = Target { root: &outside, sparse: false, flush };
-        let mut copied = Mirror::default();
-        copied.update(source, &target)?;
-        each_file(&outside, "sync", File::sync_all)?;
+    fn move_outside(
+        &self,
+        work: &mut Work,
+        log: &Path,
+        source: &Source<'_>,
+        split: Split,
+    ) -> Result<()> {
+        if source.files.is_empty() {
+            scan::unlock_all(source.root);
+        }
+        let mut prefilled = locked(&self.prefilled);
+        let mut copied = std::mem::take(&mut *prefilled);
+        self.fill_from_live(&mut copied, log, source)?;
+        let path = prefill::path(&self.logs, self.id);
+        let outside = Root::open(&path).map_err(|error| BackendError::io("open", &path, error))?;
+        each(&Source::new(&outside, &[]), SeenKind::Folder, "sync", File::sync_all)?;
         fs::rename(&path, self.logs.join(&split.id))
             .map_err(|error| BackendError::io("rename", &path, error))?;
+        drop(prefilled);
         durable::sync_parent(&path)?;
         durable::sync_parent(&self.logs)?;
         require_unused(source)?;
@@ -165,17 +138,28 @@ impl Volume {
         self.commit_log(work, Some(Split { is_outside: true, ..split }))
     }
 
+    /// Ends the split if the service has made a new log in the pool, as InnoDB does to resize or upgrade it.
+    pub(super) fn join_replaced_log(&self, work: &mut Work) {
+        let record = self.record();
+        let Some(split) = record.split().filter(|split| !split.files.is_empty()) else { return };
+        if self.log_usage(split).is_ok_and(|usage| usage == Usage::Replaced)
+            && let Err(error) = self.join_log(work)
+        {
+            tracing::debug!(volume = %self.id, %error, "cannot remove a replaced log yet");
+        }
+    }
+
     pub(super) fn join_log(&self, work: &mut Work) -> Result<()> {
         let record = self.record();
         if let Some(split) = record.split() {
             let log = self.open_log(split)?;
-            require_unused(&log.outside)?;
+            require_unused(&log.source())?;
             // The original is about to be deleted, so every byte is compared.
             work.mirror = Mirror::default();
             self.update_mirror(work, &log, None)?;
             subvolume::flush(self.folder())?;
-            require_unused(&log.outside)?;
-            capture::require_unchanged(&work.mirror, &log.outside, true)?;
+            require_unused(&log.source())?;
+            capture::require_unchanged(&work.mirror, &log.source(), true)?;
             // A commit that fails may still reach the disk, so the outside copy is given up first.
             let mut joined = Record::clone(&record);
             joined.log = Some(Split { is_outside: false, ..split.clone() });
@@ -198,6 +182,7 @@ impl Volume {
         }
         subvolume::destroy(&self.path(STAGED))?;
         remove(&self.logs, split)?;
+        self.remove_prefilled()?;
         self.commit_log(work, None)
     }
 
@@ -216,7 +201,7 @@ impl Volume {
     pub(super) fn release_log(&self, record: &mut Record) -> Result<()> {
         let Some(split) = record.split().cloned() else { return Ok(()) };
         if let Ok(log) = self.find_log(&split)? {
-            require_unused(&log.outside)?;
+            require_unused(&log.source())?;
             record.log = Some(Split { is_outside: false, ..split });
         } else {
             tracing::error!(
@@ -236,7 +221,7 @@ impl Volume {
         let record = self.record();
         let Some(split) = record.split() else { return Ok(()) };
         let outside = self.logs.join(&split.id);
-        if Place::find(&self.path("live"), split).is_ok_and(|place| place.shows(&outside)) {
+        if place::find(&self.path("live"), split).is_ok_and(|place| place.shows(&outside)) {
             return Ok(());
         }
         self.open_log(split)?;
@@ -258,11 +243,11 @@ impl Volume {
         &self,
         split: &Split,
         action: &'static str,
-        work: impl FnOnce(&Place<'_>) -> io::Result<T>,
+        work: impl FnOnce(&dyn Place) -> io::Result<T>,
     ) -> Result<T> {
         let live = self.path("live");
-        Place::find(&live, split)
-            .and_then(|place| work(&place))
+        place::find(&live, split)
+            .and_then(|place| work(&*place))
             .map_err(|error| BackendError::io(action, &live, error))
     }
 }
@@ -296,16 +281,16 @@ impl BtrfsBackend {
 /// Removes the log of a volume that is being destroyed.
 pub(super) fn destroy(folder: &Path, logs: &Path) -> Result<()> {
     // The record may be gone already, but then so is the log.
-    let Some(split) = Record::load(folder).ok().flatten().and_then(|record| record.log) else {
-        return Ok(());
-    };
+    let Ok(Some(record)) = Record::load(folder) else { return Ok(()) };
+    prefill::remove(logs, record.volume)?;
+    let Some(split) = record.log else { return Ok(()) };
     unmount(folder, &split)?;
     remove(logs, &split)
 }
 
 fn unmount(folder: &Path, split: &Split) -> Result<()> {
     let live = folder.join("live");
-    match Place::find(&live, split).and_then(|place| place.unmount()) {
+    match place::find(&live, split).and_then(|place| place.unmount()) {
         Err(error) if !path::vanished(&error) => {
             Err(BackendError::io("unmount the log in", live, error))
         }
@@ -334,8 +319,8 @@ fn remove(logs: &Path, split: &Split) -> Result<()> {
 }
 
 /// A process that has a file open would go on writing to the copy that is given up.
-fn require_unused(log: &Root) -> Result<()> {
-    each_file(log, "move", |file| {
+fn require_unused(log: &Source<'_>) -> Result<()> {
+    each(log, SeenKind::File, "move", |file| {
         if writers::exist(file) {
             let why = "a process has it open for writing: stop that process first";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
@@ -344,14 +329,17 @@ fn require_unused(log: &Root) -> Result<()> {
     })
 }
 
-/// Visits regular files and directories.
-fn each_file(root: &Root, action: &'static str, visit: fn(&File) -> io::Result<()>) -> Result<()> {
-    for seen in scan::walk(root)? {
-        if matches!(seen.kind, SeenKind::File | SeenKind::Folder) {
-            mirror::open(root, &seen.path)
-                .and_then(|file| visit(&file))
-                .map_err(|error| BackendError::io(action, root.display(&seen.path), error))?;
-        }
+/// Visits the regular files, or the directories.
+fn each(
+    log: &Source<'_>,
+    kind: SeenKind,
+    action: &'static str,
+    visit: fn(&File) -> io::Result<()>,
+) -> Result<()> {
+    for seen in log.walk()?.iter().filter(|seen| seen.kind == kind) {
+        mirror::open(log.root, &seen.path)
+            .and_then(|file| visit(&file))
+            .map_err(|error| BackendError::io(action, log.root.display(&seen.path), error))?;
     }
     Ok(())
 }

@@ -31,6 +31,8 @@ use crate::retention::Retention;
 const VERSION: u8 = 1;
 /// A record that is followed by a [`Split`]. Older releases refuse it: they would replicate the volume without its log.
 const SPLIT_VERSION: u8 = 2;
+/// The same, followed by the names of the log's files.
+const SPLIT_FILES_VERSION: u8 = 3;
 /// Largest record, in bytes: far above any volume's.
 const LIMIT: usize = 64 * 1024 * 1024;
 /// Entries of the journal after which the record is written anew.
@@ -50,17 +52,20 @@ pub(super) enum Live {
     Replacing { by: Guid },
 }
 
-/// A log directory that has a copy outside the pool.
+/// A log that has a copy outside the pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Split {
     /// The name of the outside copy. Each split has its own.
     pub(super) id: String,
-    /// The directory's parent, name and inode in the live subvolume.
+    /// The parent, name and inode of its directory or of its first file, in the live subvolume.
     pub(super) parent_inode: u64,
     pub(super) name: Vec<u8>,
     pub(super) inode: u64,
     /// Whether the outside copy is the current one. If not, a split or a join is unfinished.
     pub(super) is_outside: bool,
+    /// The names of its files. Empty if it is a directory.
+    #[serde(skip)]
+    pub(super) files: Vec<Vec<u8>>,
 }
 
 /// The whole record.
@@ -111,15 +116,18 @@ impl Record {
     pub(super) fn load(folder: &Path) -> Result<Option<Self>> {
         let path = folder.join("state");
         let damaged = |path: PathBuf, reason: String| BackendError::Damaged { path, reason };
-        let Some((version, bytes)) = durable::read(&path, SPLIT_VERSION, LIMIT)? else {
+        let Some((version, bytes)) = durable::read(&path, SPLIT_FILES_VERSION, LIMIT)? else {
             return Ok(None);
         };
-        let decoded = if version == SPLIT_VERSION {
-            postcard::from_bytes::<(Self, Split)>(&bytes)
-                .map(|(record, split)| Self { log: Some(split), ..record })
-        } else {
-            postcard::from_bytes::<Self>(&bytes)
-        };
+        let decoded =
+            match version {
+                SPLIT_FILES_VERSION => postcard::from_bytes::<(Self, Split, _)>(&bytes).map(
+                    |(record, split, files)| Self { log: Some(Split { files, ..split }), ..record },
+                ),
+                SPLIT_VERSION => postcard::from_bytes::<(Self, Split)>(&bytes)
+                    .map(|(record, split)| Self { log: Some(split), ..record }),
+                _ => postcard::from_bytes::<Self>(&bytes),
+            };
         let mut record =
             decoded.map_err(|error| damaged(path, format!("it cannot be decoded: {error}")))?;
         loop {
@@ -140,7 +148,10 @@ impl Record {
     pub(super) fn save(&self, folder: &Path) -> Result<()> {
         let path = folder.join("state");
         let (version, encoded) = match &self.log {
-            Some(split) => (SPLIT_VERSION, postcard::to_stdvec(&(self, split))),
+            Some(split) if split.files.is_empty() => {
+                (SPLIT_VERSION, postcard::to_stdvec(&(self, split)))
+            }
+            Some(split) => (SPLIT_FILES_VERSION, postcard::to_stdvec(&(self, split, &split.files))),
             None => (VERSION, postcard::to_stdvec(self)),
         };
         let bytes = encoded.map_err(|error| BackendError::Damaged {

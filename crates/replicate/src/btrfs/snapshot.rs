@@ -40,6 +40,7 @@ impl Volume {
         after: Option<Head>,
     ) -> Result<Option<SnapshotInfo>> {
         let mut work = self.work();
+        self.join_replaced_log(&mut work);
         self.finish_join(&mut work)?;
         let record = self.writable()?;
         let newest = record.newest().cloned();

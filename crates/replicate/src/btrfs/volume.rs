@@ -52,6 +52,8 @@ pub(super) struct Volume {
     /// Held while the log is mounted or unmounted.
     pub(super) mounting: Mutex<()>,
     pub(super) log_watch: log::Watch,
+    /// What has been copied of the log before it is split. Locked after the work lock, if both are.
+    pub(super) prefilled: Mutex<Mirror>,
     /// The subvolumes in which this process staged snapshots.
     pub(super) stages: Mutex<HashMap<Guid, ioctl::Info>>,
 }
@@ -114,6 +116,7 @@ impl Volume {
             logs,
             mounting: Mutex::default(),
             log_watch: log::Watch::default(),
+            prefilled: Mutex::default(),
             stages: Mutex::default(),
         };
         volume.tidy()?;

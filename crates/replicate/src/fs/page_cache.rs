@@ -42,3 +42,16 @@ pub(crate) fn begin_writing(file: impl AsFd) -> Option<bool> {
     let told = unsafe { libc::syscall(CACHESTAT, file, &raw const whole, &raw mut pages, 0) };
     (told == 0).then_some(pages.dirty == 0)
 }
+
+/// How many bytes this thread reads meanwhile, from the cache or from the disk.
+#[cfg(test)]
+pub(crate) fn bytes_read_during<T>(work: impl FnOnce() -> T) -> u64 {
+    let read = || -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").expect("has counters");
+        let count = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
+        count.and_then(|count| count.parse().ok()).expect("counts reads")
+    };
+    let before = read();
+    work();
+    read() - before
+}

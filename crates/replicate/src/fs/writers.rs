@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::LazyLock;
 
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
 
 const F_SETSIG: libc::c_int = 10;
@@ -30,8 +32,24 @@ pub(crate) fn exist(file: &File) -> bool {
 /// Waits for the `write` calls that have already set the file's change time. Returns whether it could.
 ///
 /// On ext4 and XFS they hold the inode's lock until their data is in place. Removing an attribute takes that lock,
-/// and changes nothing if the attribute does not exist.
+/// and changes nothing if the attribute does not exist. Nothing writes to a read-only snapshot.
 pub(crate) fn wait(file: &File) -> bool {
     let removed = rustix::fs::fremovexattr(file, "user.flocker.never-set");
-    matches!(removed, Err(Errno::NODATA | Errno::NOTSUP | Errno::PERM))
+    matches!(removed, Err(Errno::NODATA | Errno::NOTSUP | Errno::PERM | Errno::ROFS))
+}
+
+/// Whether a process that could write to this file has closed it since the last call. `true` at the first call for
+/// a file, and where the kernel cannot tell.
+///
+/// Each call leaves a watch that the first such close removes, so the question is whether the watch still exists.
+pub(crate) fn have_closed(file: &File) -> bool {
+    // A user may have only 128 of these, and containers count as the same user.
+    static WATCHES: LazyLock<Option<OwnedFd>> =
+        LazyLock::new(|| inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok());
+    let Some(watches) = &*WATCHES else { return true };
+    // The events are of no use, and would take the kernel's memory.
+    let _none_waiting = rustix::io::read(watches, &mut [0_u8; 4096]);
+    let flags = WatchFlags::CLOSE_WRITE | WatchFlags::ONESHOT | WatchFlags::MASK_CREATE;
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    inotify::add_watch(watches, path, flags) != Err(Errno::EXIST)
 }

@@ -18,10 +18,11 @@ impl MemoryBackend {
         Ok(tree)
     }
 
-    /// The directory stays where it is.
+    /// The log stays where it is.
     pub(super) fn note_split(&self, volume: VolumeId, memory: &mut Memory, log: &Path) -> bool {
-        let entries = self.folder(volume).join(log).read_dir();
-        let is_used = entries.is_ok_and(|mut entries| entries.next().is_some());
+        let path = self.folder(volume).join(log);
+        let is_used =
+            path.is_file() || path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
         memory.log = is_used.then(|| log.to_owned());
         is_used
     }

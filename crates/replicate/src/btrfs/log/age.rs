@@ -102,8 +102,13 @@ fn continues(mark: &Mark, went_back: bool, found: &Found) -> bool {
 }
 
 impl Volume {
-    /// Whether the log has all that it is known to have had.
-    pub(super) fn is_log_current(&self, split: &Split, log: &Root) -> Result<bool> {
+    /// Whether the log has all that it is known to have had, or its service has deleted it with the rest of its data.
+    pub(super) fn is_log_current(
+        &self,
+        split: &Split,
+        log: &Root,
+        is_data_deleted: impl Fn() -> bool,
+    ) -> Result<bool> {
         let mut seen = locked(&self.log_watch.last);
         seen.take_if(|last| last.mark.split != split.id);
         let known = match &*seen {
@@ -127,7 +132,9 @@ impl Volume {
                 && !continues(mark, *went_back, &found)
             {
                 is_in_place = found.directory == mark.directory;
-                continue;
+                if !(is_in_place && found.file.is_none() && is_data_deleted()) {
+                    continue;
+                }
             }
             let mark = Mark {
                 split: split.id.clone(),

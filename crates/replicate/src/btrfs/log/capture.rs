@@ -5,32 +5,36 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use super::placeholder::Place;
+use super::place::{self, Usage};
 use crate::btrfs::record::Split;
 use crate::btrfs::volume::{Volume, Work};
 use crate::btrfs::{ioctl, subvolume};
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
-use crate::fs::mirror::{Freshness, Mirror, Target};
+use crate::fs::mirror::{Freshness, Mirror, Source, Target};
 use crate::fs::path::vanished;
 use crate::fs::remains;
 
 /// The log is mirrored at most so often before the freeze, until a pass writes less than [`SHORT_PASS_BYTES`].
 const MAX_PASSES: usize = 3;
 const SHORT_PASS_BYTES: u64 = 1024 * 1024;
-/// The most that is read while a service is frozen, apart from the largest file: 16 of PostgreSQL's segments.
-const MAX_FROZEN_BYTES: u64 = 256 << 20;
 
 /// Both copies of a log.
 pub(in crate::btrfs) struct Log {
-    pub(super) outside: Root,
+    pub(in crate::btrfs) outside: Root,
+    files: Vec<Vec<u8>>,
     mirror: Root,
+    mirror_prefix: Vec<u8>,
 }
 
 impl Log {
+    pub(super) fn source(&self) -> Source<'_> {
+        Source::new(&self.outside, &self.files)
+    }
+
     /// See [`require_unchanged`].
     pub(in crate::btrfs) fn require_mirrored(&self, work: &Work, is_stopped: bool) -> Result<()> {
-        require_unchanged(&work.mirror, &self.outside, is_stopped)
+        require_unchanged(&work.mirror, &self.source(), is_stopped)
     }
 }
 
@@ -49,17 +53,30 @@ impl Volume {
     pub(super) fn find_log(&self, split: &Split) -> Result<std::result::Result<Log, Lost>> {
         let path = self.logs.join(&split.id);
         let opened = Root::open(&path).and_then(|outside| {
-            let place = Place::find(&self.path("live"), split)?;
+            let place = place::find(&self.path("live"), split)?;
             let is_replaced = place.shows_another(&outside)?;
-            Ok((Log { outside, mirror: place.mirror()? }, is_replaced))
+            let (mirror, mirror_prefix) = place.mirror()?;
+            let log = Log { outside, files: split.files.clone(), mirror, mirror_prefix };
+            Ok((log, is_replaced))
         });
+        let is_data_deleted = || self.is_data_deleted(split);
         match opened {
             Err(error) if vanished(&error) => Ok(Err(Lost::Missing)),
             Err(error) => Err(BackendError::io("open the log", path, error)),
             Ok((_, true)) => Ok(Err(Lost::Replaced)),
-            Ok((log, _)) if self.is_log_current(split, &log.outside)? => Ok(Ok(log)),
+            Ok((log, _)) if self.is_log_current(split, &log.outside, is_data_deleted)? => {
+                Ok(Ok(log))
+            }
             Ok(_) => Ok(Err(Lost::Outdated)),
         }
+    }
+
+    /// Whether the files beside the log are gone. A log that never had any, such as Redis's, is all the data.
+    fn is_data_deleted(&self, split: &Split) -> bool {
+        let usage = |subvolume: &Path| place::find(subvolume, split).ok()?.usage().ok();
+        let newest = self.record().newest().map(|info| self.snapshot_path(&info.guid));
+        usage(&self.path("live")) == Some(Usage::Cleared)
+            && newest.and_then(|path| usage(&path)) == Some(Usage::InUse)
     }
 
     pub(in crate::btrfs) fn open_log(&self, split: &Split) -> Result<Log> {
@@ -94,8 +111,8 @@ impl Volume {
         raised: Option<u64>,
     ) -> Result<u64> {
         let flush = |file: File| ioctl::settle(&[file.into()]);
-        let target = Target { root: &log.mirror, sparse: true, flush };
-        self.beyond_limit(raised, || work.mirror.update(&log.outside, &target))
+        let target = Target { root: &log.mirror, prefix: &log.mirror_prefix, sparse: true, flush };
+        self.beyond_limit(raised, || work.mirror.update(&log.source(), &target))
     }
 
     /// Repeats a write that failed for lack of space, with a higher size limit or none. The service has already
@@ -122,7 +139,7 @@ impl Volume {
         let record = self.record();
         let Some(split) = record.split() else { return false };
         let Ok(outside) = Root::open(&self.logs.join(&split.id)) else { return true };
-        match work.mirror.freshness(&outside) {
+        match work.mirror.freshness(&Source::new(&outside, &split.files)) {
             Ok(Freshness::Current) => false,
             // Otherwise a hook that writes before each snapshot would cause the next one.
             Ok(Freshness::Unsettled) => !self.catch_up_log(work).unwrap_or(false),
@@ -150,16 +167,9 @@ impl Volume {
         Ok(())
     }
 
-    /// Mirrors what is left while its service is frozen.
-    pub(in crate::btrfs) fn mirror_rest(
-        &self,
-        work: &mut Work,
-        log: &Log,
-        is_idle: bool,
-    ) -> Result<()> {
-        if !is_idle {
-            require_short_freeze(&work.mirror, &log.outside)?;
-        }
+    /// Mirrors what is left while its service is frozen. That is what it has written since the last pass began, so a
+    /// service that writes faster than the pool can follow is slowed to that rate.
+    pub(in crate::btrfs) fn mirror_rest(&self, work: &mut Work, log: &Log) -> Result<()> {
         self.update_mirror(work, log, self.raised_limit()).map(drop)
     }
 
@@ -171,34 +181,22 @@ impl Volume {
 
 /// Puts the mirror in the log's place, in a writable snapshot of the live subvolume.
 pub(in crate::btrfs) fn reveal(staged: &Path, split: &Split) -> Result<()> {
-    let revealed = Place::find(staged, split).and_then(|place| {
+    let revealed = place::find(staged, split).and_then(|place| {
         place.reveal()?;
         if place.is_revealed()? { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     });
     revealed.map_err(|error| BackendError::io("put back the log in", staged, error))
 }
 
-/// Fails if a running service would have to wait long for the mirror.
-fn require_short_freeze(mirror: &Mirror, log: &Root) -> Result<()> {
-    let sizes = mirror.pending(log)?;
-    let largest = sizes.iter().copied().max().unwrap_or(0);
-    if sizes.into_iter().fold(0, u64::saturating_add) - largest <= MAX_FROZEN_BYTES {
-        return Ok(());
-    }
-    let error =
-        io::Error::new(io::ErrorKind::ResourceBusy, "it is written faster than it can be copied");
-    Err(BackendError::io("copy the log", log.display(b""), error))
-}
-
 /// Fails if the log was written to since the last update. Unless its writers are stopped, that must be certain.
-pub(super) fn require_unchanged(mirror: &Mirror, log: &Root, is_stopped: bool) -> Result<()> {
+pub(super) fn require_unchanged(mirror: &Mirror, log: &Source<'_>, is_stopped: bool) -> Result<()> {
     match mirror.freshness(log)? {
         Freshness::Current => Ok(()),
         Freshness::Unsettled if is_stopped => Ok(()),
         _ => {
             let why = "a process that could not be paused is writing to it";
             let error = io::Error::new(io::ErrorKind::ResourceBusy, why);
-            Err(BackendError::io("copy the log", log.display(b""), error))
+            Err(BackendError::io("copy the log", log.root.display(b""), error))
         }
     }
 }

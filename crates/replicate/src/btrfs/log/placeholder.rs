@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -13,12 +14,9 @@ use rustix::fs::{
     renameat_with, unlinkat,
 };
 use rustix::io::Errno;
-use rustix::mount::{
-    MountFlags, OpenTreeFlags, UnmountFlags, mount_bind, mount_remount, open_tree, unmount,
-};
+use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_tree};
 
-use super::as_path;
-use crate::btrfs::flags::path_of;
+use super::place::{Place, Usage, unmount_entry};
 use crate::btrfs::record::Split;
 use crate::fs::beneath::{Root, descriptor_path};
 use crate::fs::path::vanished;
@@ -27,32 +25,12 @@ use crate::fs::{failpoint, flags};
 /// The mirror's name in the placeholder.
 const MIRROR: &str = "stale-copy-do-not-use";
 
-/// Where a log directory belongs in one subvolume.
-pub(super) struct Place<'a> {
-    split: &'a Split,
-    parent: Root,
-    /// Relative to the subvolume.
-    parent_path: Vec<u8>,
+pub(super) struct Placeholder<'a> {
+    pub(super) split: &'a Split,
+    pub(super) parent: Root,
 }
 
-impl<'a> Place<'a> {
-    /// Finds it by its parent's inode, since a service may rename the directories above a mount.
-    pub(super) fn find(subvolume: &Path, split: &'a Split) -> io::Result<Self> {
-        let top = Root::open(subvolume)?;
-        let parent_path = path_of(&File::from(top.folder(b"")?), split.parent_inode)?
-            .ok_or(io::ErrorKind::NotFound)?;
-        let parent = top.folder(&parent_path)?;
-        if fstat(&parent)?.st_ino != split.parent_inode {
-            return Err(io::Error::other("a directory above it is being renamed"));
-        }
-        Ok(Self { split, parent: Root::new(parent, top.display(&parent_path)), parent_path })
-    }
-
-    /// Relative to the subvolume.
-    pub(super) fn path(&self) -> PathBuf {
-        as_path(&self.parent_path).join(as_path(self.name()))
-    }
-
+impl Placeholder<'_> {
     fn name(&self) -> &[u8] {
         &self.split.name
     }
@@ -72,14 +50,15 @@ impl<'a> Place<'a> {
             opened => Ok(fstat(opened?)?.st_ino == self.split.inode),
         }
     }
+}
 
-    /// Whether the real directory has its own name.
-    pub(super) fn is_revealed(&self) -> io::Result<bool> {
+impl Place for Placeholder<'_> {
+    fn is_revealed(&self) -> io::Result<bool> {
         self.is_directory_at(self.name())
     }
 
     /// Moves the real directory into a new placeholder.
-    pub(super) fn hide(&self) -> io::Result<()> {
+    fn hide(&self) -> io::Result<()> {
         let parent = File::from(self.parent.folder(b"")?);
         let modified = parent.metadata()?.modified()?;
         let temporary = self.temporary_name();
@@ -95,8 +74,7 @@ impl<'a> Place<'a> {
         parent.set_modified(modified)
     }
 
-    /// Undoes [`Self::hide`], wherever that or this was interrupted. Nothing may be mounted here.
-    pub(super) fn reveal(&self) -> io::Result<()> {
+    fn reveal(&self) -> io::Result<()> {
         let parent = File::from(self.parent.folder(b"")?);
         let modified = parent.metadata()?.modified()?;
         let temporary = self.temporary_name();
@@ -120,7 +98,7 @@ impl<'a> Place<'a> {
 
     /// Opens the mirror, which the mount covers. It is not found if somebody has put a log in place by hand: the
     /// outside copy may be the stale one then.
-    pub(super) fn mirror(&self) -> io::Result<Root> {
+    fn mirror(&self) -> io::Result<(Root, Vec<u8>)> {
         // This clone has none of the mounts below it.
         let flags = OpenTreeFlags::OPEN_TREE_CLONE
             | OpenTreeFlags::OPEN_TREE_CLOEXEC
@@ -132,11 +110,10 @@ impl<'a> Place<'a> {
         if has_more || fstat(&mirror)?.st_ino != self.split.inode {
             return Err(io::ErrorKind::NotFound.into());
         }
-        Ok(Root::new(mirror, self.parent.display(self.name())))
+        Ok((Root::new(mirror, self.parent.display(self.name())), Vec::new()))
     }
 
-    /// Whether [`Self::mount`] has been completed for this directory.
-    pub(super) fn shows(&self, outside: &Path) -> bool {
+    fn shows(&self, outside: &Path) -> bool {
         let compare = || -> io::Result<bool> {
             let mounted = File::from(self.parent.folder(self.name())?);
             let identity = |file: fs::Metadata| (file.dev(), file.ino());
@@ -146,15 +123,14 @@ impl<'a> Place<'a> {
         compare().unwrap_or(false)
     }
 
-    /// Whether a directory other than this one is mounted here. A service would write to that one.
-    pub(super) fn shows_another(&self, outside: &Root) -> io::Result<bool> {
+    fn shows_another(&self, outside: &Root) -> io::Result<bool> {
         let shown = fstat(self.parent.folder(self.name())?)?;
         let outside = fstat(outside.folder(b"")?)?;
         let is_mounted = shown.st_dev != fstat(self.parent.folder(b"")?)?.st_dev;
         Ok(is_mounted && (shown.st_dev, shown.st_ino) != (outside.st_dev, outside.st_ino))
     }
 
-    pub(super) fn mount(&self, outside: &Path) -> io::Result<()> {
+    fn mount(&self, outside: &Path) -> io::Result<()> {
         self.unmount()?;
         let placeholder = self.parent.folder(self.name())?;
         mount_bind(outside, descriptor_path(&placeholder))?;
@@ -164,14 +140,19 @@ impl<'a> Place<'a> {
         Ok(mount_remount(descriptor_path(&mounted), MountFlags::BIND | MountFlags::NODEV, "")?)
     }
 
-    pub(super) fn unmount(&self) -> io::Result<()> {
-        failpoint::point("unmount a log")?;
+    fn unmount(&self) -> io::Result<()> {
+        unmount_entry(&self.parent, self.name())
+    }
+
+    /// `rm -r *` leaves the mount point, and names that begin with a dot.
+    fn usage(&self) -> io::Result<Usage> {
         let parent = self.parent.folder(b"")?;
-        let path = descriptor_path(&parent).join(as_path(self.name()));
-        match unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-            // Nothing is mounted there.
-            Err(Errno::INVAL) => Ok(()),
-            other => Ok(other?),
+        for entry in fs::read_dir(descriptor_path(&parent))? {
+            let name = entry?.file_name();
+            if name.as_bytes() != self.name() && !name.as_bytes().starts_with(b".") {
+                return Ok(Usage::InUse);
+            }
         }
+        Ok(Usage::Cleared)
     }
 }

@@ -52,7 +52,7 @@ impl Volume {
         let frozen = Frozen::new(quiesce);
         let is_stopped = frozen.holds() || quiesce.is_idle();
         if let Some(log) = &log {
-            self.mirror_rest(work, log, quiesce.is_idle())?;
+            self.mirror_rest(work, log)?;
         }
         let parts = early.map_or_else(|| Parts::take(&live, &snapshots), Ok)?;
         // A freeze can fail or be cut short, and a writer can start during it. So the log itself is checked.

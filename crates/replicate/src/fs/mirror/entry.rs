@@ -5,23 +5,19 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, chown, fchown};
+use std::os::unix::fs::{chown, fchown};
 
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, SeekFrom, Timespec, Timestamps, UTIME_OMIT, chmod,
-    fchmod, fstat, futimens, mkdirat, mknodat, readlinkat, seek, statat, symlinkat, unlinkat,
-    utimensat,
+    AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, chmod, fchmod, fstat,
+    futimens, mkdirat, mknodat, readlinkat, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 
+use super::content::{self, Hint, Plan};
 use super::{Target, unless_vanished};
 use crate::fs::beneath::{Root, descriptor_path};
 use crate::fs::scan::{self, Seen, SeenKind, Signature};
 use crate::fs::{path, xattr};
-
-/// Two pieces fit in a processor's cache.
-const PIECE_BYTES: usize = 64 * 1024;
-const BLOCK_BYTES: usize = 4096;
 
 /// The directory that holds a path, and the path's last component.
 pub(super) fn parent<'a>(root: &Root, path: &'a [u8]) -> io::Result<(OwnedFd, &'a [u8])> {
@@ -56,92 +52,33 @@ pub(super) fn finish_directory(source: &Root, target: &Root, seen: &Seen) -> io:
     copy_metadata(from, &seen.signature, target.folder(&seen.path)?)
 }
 
-/// Returns the number of bytes written.
+/// Returns the number of bytes written, and a hint for the next copy.
 pub(super) fn copy_file(
     from: &File,
     signature: &Signature,
     target: &Target<'_>,
     path: &[u8],
-) -> io::Result<u64> {
+    plan: Plan,
+) -> io::Result<(u64, Hint)> {
+    let path = &target.path_of(path);
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NONBLOCK | OFlags::NOATIME;
     let copied = target.root.file(path, flags, Mode::RUSR | Mode::WUSR).and_then(|to| {
         let to = File::from(to);
-        let written = copy_content(from, signature.size, &to, target.sparse)?;
+        let outcome = content::copy(from, signature.size, &to, target.sparse, plan)?;
         copy_metadata(from, signature, &to)?;
-        Ok((to, written))
+        Ok((to, outcome))
     });
     let flushed = match copied {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSPC | Errno::DQUOT)) => {
             return Err(error);
         }
-        copied => copied.and_then(|(to, written)| (target.flush)(to).map(|()| written)),
+        copied => copied.and_then(|(to, outcome)| (target.flush)(to).map(|()| outcome)),
     };
     if flushed.is_err() {
         // The page cache may hold what the disk has lost, and the next comparison would not notice.
         remove(target.root, path)?;
     }
     flushed
-}
-
-fn copy_content(from: &File, size: u64, to: &File, sparse: bool) -> io::Result<u64> {
-    let old_size = to.metadata()?.len();
-    if old_size > size {
-        to.set_len(size)?;
-    }
-    let mut new = vec![0; PIECE_BYTES];
-    let mut old = vec![0; PIECE_BYTES];
-    let zeros = vec![0; PIECE_BYTES];
-    let last_piece = size.saturating_sub(1) / PIECE_BYTES as u64 * PIECE_BYTES as u64;
-    let has_holes = sparse && seek(from, SeekFrom::Hole(0)).is_ok_and(|hole| hole < size);
-    let mut written = 0;
-    let mut at = 0;
-    while at < size {
-        let len = usize::try_from(size - at).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
-        let new = read_padded(from, &mut new[..len], at)?;
-        let end = at + len as u64;
-        // The last piece sets the size. Some kernels would also send a trailing hole with every snapshot.
-        let range = if end > old_size && (!sparse || at == last_piece) {
-            0..len
-        } else {
-            difference(new, read_padded(to, &mut old[..len], at)?)
-        };
-        written += range.len() as u64;
-        to.write_all_at(&new[range.clone()], at + range.start as u64)?;
-        at = end;
-        if has_holes && new == zeros && at < last_piece {
-            let data = next_data(from, at)?.min(next_data(to, at)?).min(last_piece);
-            at = data - data % PIECE_BYTES as u64;
-        }
-    }
-    Ok(written)
-}
-
-/// Fills the buffer, with zeros beyond the end of the file.
-fn read_padded<'a>(file: &File, buffer: &'a mut [u8], at: u64) -> io::Result<&'a [u8]> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(&mut buffer[filled..], at + filled as u64)? {
-            0 => break,
-            read => filled += read,
-        }
-    }
-    buffer[filled..].fill(0);
-    Ok(buffer)
-}
-
-/// From the first block that differs to the last.
-fn difference(new: &[u8], old: &[u8]) -> std::ops::Range<usize> {
-    let blocks = || new.chunks(BLOCK_BYTES).zip(old.chunks(BLOCK_BYTES));
-    let Some(first) = blocks().position(|(new, old)| new != old) else { return 0..0 };
-    let last = blocks().rposition(|(new, old)| new != old).unwrap_or(first);
-    first * BLOCK_BYTES..new.len().min((last + 1) * BLOCK_BYTES)
-}
-
-fn next_data(file: &File, at: u64) -> io::Result<u64> {
-    match seek(file, SeekFrom::Data(at)) {
-        Err(Errno::NXIO) => Ok(u64::MAX),
-        other => Ok(other?),
-    }
 }
 
 pub(super) fn copy_metadata(from: impl AsFd, wanted: &Signature, to: impl AsFd) -> io::Result<()> {

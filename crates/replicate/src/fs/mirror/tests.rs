@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::dir::tests::noise;
 use crate::dir::tests::trees::{Step, assert_same, perform, rounds};
+use crate::fs::page_cache::bytes_read_during;
 
 struct Pair {
     directory: tempfile::TempDir,
@@ -31,8 +32,8 @@ impl Pair {
 
     fn try_update(&mut self, flush: fn(File) -> io::Result<()>) -> Result<u64> {
         let root = Root::open(&self.target).unwrap();
-        let target = Target { root: &root, sparse: self.sparse, flush };
-        self.mirror.update(&Root::open(&self.source).unwrap(), &target)
+        let target = Target { root: &root, prefix: b"", sparse: self.sparse, flush };
+        self.mirror.update(&Source::new(&Root::open(&self.source).unwrap(), &[]), &target)
     }
 
     fn update(&mut self) -> u64 {
@@ -40,7 +41,7 @@ impl Pair {
     }
 
     fn freshness(&self) -> Freshness {
-        self.mirror.freshness(&Root::open(&self.source).unwrap()).unwrap()
+        self.mirror.freshness(&Source::new(&Root::open(&self.source).unwrap(), &[])).unwrap()
     }
 
     fn change_times(&self) -> Vec<FileTime> {
@@ -90,6 +91,59 @@ fn only_the_changed_block_of_a_recycled_segment_is_written() {
     fs::rename(pair.source.join("1"), pair.source.join("2")).unwrap();
     segment.write_all_at(b"commit", 100_000).unwrap();
     assert_eq!(pair.freshness(), Freshness::Changed);
+    assert_eq!(pair.update(), 4096);
+    assert_same(&pair.source, &pair.target);
+}
+
+const SEGMENT: &str = "000000010000000000000001";
+const MIB: u64 = 1 << 20;
+
+/// A segment of 8 MiB whose writer has got to 1 MiB, and has been seen there.
+fn followed(pair: &mut Pair) -> File {
+    let segment = File::create(pair.source.join(SEGMENT)).unwrap();
+    segment.write_all_at(&vec![1; 8 << 20], 0).unwrap();
+    pair.update();
+    segment.write_all_at(b"first", MIB).unwrap();
+    pair.update();
+    segment
+}
+
+#[test]
+fn a_commit_and_a_recycled_segment_cost_no_reading_of_the_whole_file() {
+    let mut pair = Pair::new();
+    let segment = followed(&mut pair);
+    segment.write_all_at(&noise(1, 100_000), MIB + 5).unwrap();
+    segment.write_all_at(b"checkpoint", 4096).unwrap();
+    assert!(bytes_read_during(|| pair.update()) < 2 * MIB);
+    assert_same(&pair.source, &pair.target);
+    fs::rename(pair.source.join(SEGMENT), pair.source.join("000000010000000000000009")).unwrap();
+    assert!(bytes_read_during(|| pair.update()) < PIECE_BYTES);
+    assert_same(&pair.source, &pair.target);
+}
+
+#[test]
+fn a_write_out_of_sequence_is_found_if_it_is_alone_or_its_writer_has_gone() {
+    let mut pair = Pair::new();
+    let segment = followed(&mut pair);
+    segment.write_all_at(b"second", MIB + 5).unwrap();
+    let other = File::options().write(true).open(pair.source.join(SEGMENT)).unwrap();
+    other.write_all_at(b"by hand", 5 * MIB).unwrap();
+    drop(other);
+    pair.update();
+    assert_same(&pair.source, &pair.target);
+    segment.write_all_at(b"third", MIB + 11).unwrap();
+    pair.update();
+    segment.write_all_at(b"elsewhere", 3 * MIB).unwrap();
+    pair.update();
+    assert_same(&pair.source, &pair.target);
+}
+
+#[test]
+fn a_copy_that_somebody_has_changed_is_put_right() {
+    let mut pair = Pair::new();
+    let _segment = followed(&mut pair);
+    let copy = File::options().write(true).open(pair.target.join(SEGMENT)).unwrap();
+    copy.write_all_at(b"by hand", 5 * MIB).unwrap();
     assert_eq!(pair.update(), 4096);
     assert_same(&pair.source, &pair.target);
 }
