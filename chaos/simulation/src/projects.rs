@@ -25,7 +25,7 @@ pub(crate) const PUBLIC_IMAGE: &str = "server:1";
 pub(crate) struct Variant {
     /// Without this, the shop's volumes have different masters.
     pub(crate) is_together: bool,
-    /// Most releases give the shop's database a `log-directory`.
+    /// Most releases give the shop's database a `log-directory`, and the others turn the default split off.
     pub(crate) has_log: bool,
     /// The shop's web server writes no file outside its volumes, so it can move at no cost.
     pub(crate) web_follows: bool,
@@ -35,7 +35,7 @@ pub(crate) static VARIANT: OnceLock<Variant> = OnceLock::new();
 
 const SHOP_FILE: &str = "
 services:
-  db: {<<: *base, command: [write, db], volumes: ['data:/data']}
+  db: {<<: *base, command: [postgres, db], volumes: ['data:/data']}
   MIGRATION
   app:
     <<: *base
@@ -275,8 +275,11 @@ impl Release {
         };
         let variant = VARIANT.get().expect("the seed has begun");
         let placement = if variant.is_together { "together" } else { "spread" };
-        let log =
-            if variant.has_log && !number.is_multiple_of(3) { "log-directory: wal," } else { "" };
+        let log = match (variant.has_log, number % 3) {
+            (false, _) => "",
+            (true, 0) => "log-directory: false,",
+            (true, _) => "log-directory: pg_wal,",
+        };
         let routes = match number % 3 {
             0 => "http://HOST.test, http://www.HOST.test",
             1 => "http://HOST.test, {url: http://HOST.test/admin, allow: 10.0.0.1}",

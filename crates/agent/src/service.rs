@@ -2,6 +2,7 @@
 //! files, secret files, the record of each service's progress, updates, and the guard's deadlines.
 
 pub mod bundles;
+pub(crate) mod database_log;
 pub mod deadlines;
 pub mod docker_stops;
 pub mod gate;

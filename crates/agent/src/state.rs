@@ -11,6 +11,7 @@ pub mod gate;
 pub mod health;
 pub(crate) mod layout_gate;
 pub mod locks;
+pub(crate) mod logs;
 pub(crate) mod masters;
 pub mod network;
 pub(crate) mod oom;

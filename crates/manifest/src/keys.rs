@@ -279,8 +279,8 @@ mappings! {
             ("remote-replicas", "replicas in other regions, 0 to 7 [1]"),
             ("snapshot-every", "interval between snapshots while data changes, 100ms to 1d, or never [5s]"),
             ("storage", "pool (the node's storage) or dir (a plain directory) [as before, or pool]"),
-            ("log-directory", "a database's write-ahead log, such as pg_wal: on btrfs it is kept on \
-                the node's own file system, where commits are faster [none]"),
+            ("log-directory", "the path of a database's log, which is kept outside a btrfs pool; \
+                false: none is [that of a known server]"),
             ("writer", "the only service that writes it; the others get read-only copies, up to \
                 2MiB, on any node [none]"),
             ("lag-limit", "maximum replica lag for automatic failover, 100ms to 1y [1m]"),

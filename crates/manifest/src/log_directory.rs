@@ -16,6 +16,14 @@ pub struct LogDirectory {
 impl LogDirectory {
     /// The Docker label that holds it.
     pub const LABEL: &str = "org.flocker.log-directory";
+    /// The value of the key and of the label that keeps a known server's log in the pool.
+    pub const OFF: &str = "false";
+
+    /// Whether a container has `log-directory: false`.
+    #[must_use]
+    pub fn is_off(options: &ContainerOptions) -> bool {
+        options.label(Self::LABEL) == Some(Self::OFF)
+    }
 
     /// That of a container, if it has a valid one.
     #[must_use]

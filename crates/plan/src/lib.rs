@@ -7,6 +7,7 @@
 //! | `model` | a service's settings, decoded from its labels |
 //! | `networks` | the networks and published ports of projects |
 //! | `image_layout` | what a plan needs to know about an image |
+//! | `servers` | the known database servers |
 
 #![allow(missing_docs, reason = "this crate is internal")]
 
@@ -14,3 +15,4 @@ pub mod deploy;
 pub mod image_layout;
 pub mod model;
 pub mod networks;
+pub mod servers;

@@ -247,7 +247,8 @@ pub fn unreadable(service: &ServiceSpec) -> Option<Unreadable> {
     let is_bad = |text| serde_json::from_str::<Behaviour>(text).is_err();
     let is_unreadable = options.label(BEHAVIOUR).is_some_and(is_bad)
         || (options.label(Mirrors::LABEL).is_some() && options.mirrors() == Mirrors::default())
-        || (options.label(LogDirectory::LABEL).is_some() && options.log_directory().is_none())
+        || (options.label(LogDirectory::LABEL).is_some_and(|text| text != LogDirectory::OFF)
+            && options.log_directory().is_none())
         || Shared::of(options).is_none()
         || (options.label(BASELINE).is_some() && Baseline::stored(service).is_none());
     is_unreadable.then(|| Unreadable {

@@ -54,6 +54,8 @@ annotations! {
     /// and the id of the backup once that is in the volume.
     BACKUP_RESTORE: "backup/restore/" VolumeId => Option<String>, JSON,
         "the volume starts no service until its restore is repeated";
+    /// The log of the database that the master has recognised, and why that stays in the pool, if it does.
+    DEFAULT_LOG: "default-log/" VolumeId => (String, Option<String>), JSON, IGNORED;
     /// A snapshot or a branch that a user has deleted, by its id.
     DELETED_HISTORY: "deleted-history/" (VolumeId, String) => Deletion, JSON,
         "a node that missed the deletion may bring it back";

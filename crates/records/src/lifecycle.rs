@@ -14,7 +14,7 @@ use flocker_placement::instances::number_of;
 use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 
-pub mod database;
+mod database;
 mod jobs;
 pub mod naming;
 pub mod schedule;

@@ -147,7 +147,7 @@ const MAPPINGS: &[Mapping] = &[
             (Number, "remote-replicas: 0"),
             (Text, "snapshot-every: 1s"),
             (Words(&["pool", "dir"]), "storage: dir"),
-            (Text, "log-directory: pg_wal"),
+            (OrFalse(&Text), "log-directory: false"),
             (Text, "writer: setup"),
             (Text, "lag-limit: 5m"),
             (Words(&["auto", "in-region", "manual"]), "failover: manual"),

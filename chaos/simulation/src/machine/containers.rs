@@ -143,10 +143,18 @@ impl Container {
         }
     }
 
-    fn write(&mut self) {
-        if self.service.name == "db" && fs::create_dir(self.data().join("wal")).is_ok() {
-            fs::write(self.data().join("wal/segment"), "log").ok();
+    /// Creates the files by which the agent recognises PostgreSQL.
+    fn create_database(&self) {
+        let data = self.data();
+        if fs::create_dir(data.join("pg_wal")).is_ok() {
+            fs::create_dir(data.join("global")).ok();
+            for file in ["pg_wal/segment", "global/pg_control", "PG_VERSION"] {
+                fs::write(data.join(file), "18").ok();
+            }
         }
+    }
+
+    fn write(&mut self) {
         let file = self.data().join(self.service.name);
         let previous = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
         let Launch { volume, epoch, .. } = *self.launch;
@@ -238,6 +246,9 @@ impl Containers {
             container.launch.container.iter().flat_map(|container| &container.spec.options.mounts);
         for member in mounts.filter_map(|mount| mount.part()?.member.as_ref()) {
             fs::create_dir(container.launch.folder.join(member.as_str())).ok();
+        }
+        if container.launch.command[0] == "postgres" {
+            container.create_database();
         }
         container.note(&format!("starts release {}", container.release));
         checks::on_start(&container);
@@ -384,7 +395,7 @@ impl Containers {
                 && can_write
                 && !container.is_cut_off
                 && !container.is_converting()
-                && container.launch.command[0] == "write"
+                && ["write", "postgres"].contains(&container.launch.command[0].as_str())
             {
                 container.write();
                 container.report_write();

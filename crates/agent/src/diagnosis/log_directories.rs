@@ -10,6 +10,7 @@ use flocker_base::sync::locked;
 use flocker_base::{StoreId, VolumeId};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
+use flocker_records::annotations::DEFAULT_LOG;
 use flocker_tasks::spawn_blocking;
 use futures_util::future::join_all;
 
@@ -17,7 +18,10 @@ use crate::context::capabilities::{Capability, lacks};
 use crate::context::rpc_client::query_peer;
 use crate::context::{Context, lookup};
 use crate::rpc::AddedRequest;
-use crate::volume::log_directory::{is_visible, of_service, wanted};
+use crate::service::database_log::automatic::recorded;
+use crate::service::database_log::declared::{has_key, of_service};
+use crate::service::database_log::mounts::is_visible;
+use crate::volume::log_directory::wanted;
 
 /// Time for a master to answer, beside two round trips.
 const TIMEOUT: Duration = Duration::from_millis(150);
@@ -33,11 +37,14 @@ fn describe(
 ) -> Option<LogDirectory> {
     let wanted = wanted(view, volume);
     let defined = || view.services_with(volume).find_map(|service| of_service(service));
-    let path = present.map(PathBuf::from).or_else(defined)?.display().to_string();
+    let (found, obstacle) = recorded(view, volume).filter(|_| defined().is_none()).unzip();
+    let path = present.map(PathBuf::from).or_else(defined).or(found)?.display().to_string();
     let reason = if wanted.as_deref() == present {
-        present.is_none().then(|| "its service is stopped".to_owned())
+        present
+            .is_none()
+            .then(|| obstacle.flatten().unwrap_or_else(|| "its service is stopped".to_owned()))
     } else {
-        let known = locked(&cx.health.log_obstacles).get(&volume).cloned();
+        let known = locked(&cx.health.logs.obstacles).get(&volume).cloned();
         Some(cx.with_names(known.as_deref().unwrap_or("it can change places only at a start")))
     };
     cx.writable_epoch(volume)?;
@@ -61,7 +68,7 @@ pub async fn own(cx: &Context) -> Vec<LogDirectory> {
         .collect()
 }
 
-/// A log in the wrong place is a problem once its services run as they are defined.
+/// A log that is not where the key says is a problem once its services run as they are defined.
 pub(super) async fn own_findings(cx: &Context) -> Vec<Finding> {
     let logs = own(cx).await;
     let view = cx.map_view();
@@ -74,7 +81,8 @@ pub(super) async fn own_findings(cx: &Context) -> Vec<Finding> {
             running.iter().any(|instance| instance.service == service.id)
                 && is_visible(service, Path::new(&log.path))
         });
-        if users.iter().any(|service| service.stopped || !cx.is_current(service))
+        if !view.services_with(volume).any(|service| has_key(service))
+            || users.iter().any(|service| service.stopped || !cx.is_current(service))
             || (!log.split && wanted(&view, volume).is_none())
         {
             return None;
@@ -96,7 +104,7 @@ pub(super) async fn own_findings(cx: &Context) -> Vec<Finding> {
     logs.into_iter().filter_map(finding).collect()
 }
 
-/// Asks the masters of the volumes that have the key, or a problem with it.
+/// Asks the masters of the volumes that have the key, a recognised database, or a problem with a log.
 pub async fn gather(cx: &Context, problems: &[Problem]) -> Vec<LogDirectory> {
     let ask = |master| async move {
         let within = TIMEOUT + cx.control_rtt(master).unwrap_or_default() * 2;
@@ -120,6 +128,7 @@ fn masters(cx: &Context, problems: &[Problem]) -> BTreeSet<StoreId> {
         .flat_map(|problem| &problem.subjects)
         .filter_map(|subject| Some(view.volume_named(subject.volume.as_ref()?)?.id));
     defined
+        .chain(DEFAULT_LOG.keys(&view))
         .chain(reported)
         .filter_map(|volume| lookup::remote_master(cx, volume))
         .filter(|master| cx.is_live(*master) && !lacks(cx, *master, Capability::LogDirectory))

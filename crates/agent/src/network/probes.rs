@@ -9,6 +9,7 @@ use flocker_base::sync::locked;
 use flocker_network::State;
 use flocker_network::admission::{MAX_WAIT, Probe};
 use flocker_network::kernel::sockets;
+use flocker_plan::servers;
 use flocker_tasks::spawn_blocking;
 
 use crate::context::{Context, trials};
@@ -80,7 +81,9 @@ fn inspect(cx: &Context, at: SocketAddrV4) -> Option<(Probe, ServiceId, bool)> {
     }
     // In this order: a container is marked as stopping before its ports close.
     let is_open = sockets::is_listening(&container.namespace()?, at).ok()?;
-    let is_awaited = locked(&cx.network.awaited_ports).contains(&(container.instance, at.port()));
+    let may_restart =
+        is_main_port && servers::is_default_port(at.port()) && cx.health.logs.is_first_start(id);
+    let is_awaited = may_restart || locked(&cx.network.awaited_ports).contains(&(id, at.port()));
     let mut state = state(cx, container);
     state.is_settled &= !is_awaited;
     Some((Probe { is_open: is_open && !is_awaited, state }, id, is_main_port))

@@ -15,8 +15,8 @@ use flocker_engine::Instance;
 use flocker_engine::docker::LayerUsage;
 use flocker_gossip::model::RebalanceMode;
 use flocker_records::annotations::{
-    FILES_KEPT, LOCAL_DATA, LOCAL_FILES, PENDING_STOP, REWIND, START_EMPTY, STARTS, STARTUP,
-    STARTUP_REQUESTS, UNHEALTHY,
+    DEFAULT_LOG, FILES_KEPT, LOCAL_DATA, LOCAL_FILES, PENDING_STOP, REWIND, START_EMPTY, STARTS,
+    STARTUP, STARTUP_REQUESTS, UNHEALTHY,
 };
 use flocker_records::{lifecycle, local_data};
 use flocker_tasks::spawn_blocking;
@@ -240,6 +240,8 @@ pub fn publish(cx: &Context, found: &BTreeMap<String, String>) {
     changes.extend(rewound.map(|volume| REWIND.remove(&volume)));
     let purged = TRASHED_FROM.keys(&view).filter(|volume| view.is_volume_deleted(volume));
     changes.extend(purged.map(|volume| TRASHED_FROM.remove(&volume)));
+    let logs = DEFAULT_LOG.keys(&view).filter(|volume| view.is_volume_deleted(volume));
+    changes.extend(logs.map(|volume| DEFAULT_LOG.remove(&volume)));
     let kept = FILES_KEPT.keys(&view).filter(|(volume, _)| view.is_volume_deleted(volume));
     changes.extend(kept.map(|key| FILES_KEPT.remove(&key)));
     let is_obsolete = |(id, node): &(ServiceId, StoreId)| *node == cx.me && is_gone(id);

@@ -13,6 +13,7 @@ use flocker_records::{lifecycle, updates};
 use flocker_tasks::SpawnBoxed as _;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::database_log::automatic;
 use super::startup::Start;
 use super::stateless::singleton;
 use super::work::Observer;
@@ -98,6 +99,8 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
             let listens =
                 matches!(event, Event::Ready | Event::Unready(Unready { listens: true, .. }));
             if listens && !std::mem::replace(&mut has_listened, true) {
+                let has_opened = instance.address.port() != 0 && !life.condition.is_routable;
+                Box::pin(automatic::before_first_client(&cx, &instance, has_opened)).await;
                 start.until_usable(instance.address.port()).await;
             }
             if is_suspended(&cx, &instance) { Event::Suspended } else { event }

@@ -1,17 +1,17 @@
 //! What this node's health checks found: about its disk and its clock, its services and its peers.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use flocker_api::Severity;
+use flocker_base::Name;
 use flocker_base::sync::locked;
-use flocker_base::{Name, VolumeId};
 use flocker_documents::finding::{Finding, Kind};
 
 use tokio::sync::Notify;
 
 use super::abstentions::Abstentions;
 use super::crashes::CrashHistory;
+use super::logs::Logs;
 use super::oom::OomKills;
 use super::peers::PeerHealth;
 use super::space::Measurements;
@@ -45,8 +45,7 @@ pub struct NodeHealth {
     pub compose_returns: Mutex<Vec<Finding>>,
     /// Docker's own volumes that containers have mounted in place of a project's.
     pub shadowed_volumes: Mutex<Vec<Finding>>,
-    /// Why the last attempt to split or join a volume's log directory changed nothing.
-    pub(crate) log_obstacles: Mutex<BTreeMap<VolumeId, String>>,
+    pub(crate) logs: Logs,
 }
 
 impl NodeHealth {

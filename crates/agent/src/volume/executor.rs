@@ -56,10 +56,7 @@ pub async fn run(
         Step::Stop => match service.zip(permit) {
             Some((service, permit)) => {
                 services::stop(cx, service, &permit).await?;
-                if log_directory::wanted(&cx.map_view(), volume.id).is_none() {
-                    Box::pin(log_directory::reconcile(cx, volume)).await?;
-                }
-                Ok(())
+                Box::pin(log_directory::after_stop(cx, volume)).await
             }
             None => Ok(()),
         },

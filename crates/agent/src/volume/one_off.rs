@@ -296,7 +296,7 @@ impl Slot {
         Box::pin(trials::note_writer(cx, &self.service, true)).await.map_err(failed)?;
         let root = live_root(cx, volume).await?;
         members::prepare(cx, spec, &self.service, &root).await.map_err(failed)?;
-        log_directory::reconcile(cx, spec).await.map_err(failed)?;
+        log_directory::before_one_off(cx, spec).await.map_err(failed)?;
         Ok(root)
     }
 

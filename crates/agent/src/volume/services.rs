@@ -220,7 +220,7 @@ async fn start_as(
     members::prepare(cx, spec, service, &folder).await?;
     Box::pin(trials::note_writer(cx, service, false)).await?;
     Box::pin(trials::begin(cx, service, volume)).await?;
-    Box::pin(log_directory::reconcile(cx, spec)).await?;
+    Box::pin(log_directory::before_start(cx, spec, service)).await?;
     let launch = launch(cx, service.clone(), (volume, epoch), folder)?;
     still_held(cx, volume, epoch)?;
     if !Box::pin(tasks::begin(cx, service, service.id)).await? {

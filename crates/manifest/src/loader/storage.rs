@@ -127,6 +127,12 @@ fn choose_log_directory(
     for (mount, Wanted { line, path, .. }) in parts.iter().filter(|(mount, _)| !mount.read_only) {
         let Some(VolumePart { member: Some(key), subpath, .. }) = mount.part() else { continue };
         let Some(directory) = volumes.log_directories.get(key) else { continue };
+        if directory == LogDirectory::OFF {
+            if let Some(options) = draft.engine.options_mut().filter(|_| chosen.is_none()) {
+                options.set_label(LogDirectory::LABEL, Some(directory.clone()));
+            }
+            continue;
+        }
         let below = Path::new(directory).strip_prefix(subpath).ok().and_then(Path::to_str);
         let Some(below) = below.filter(|below| !below.is_empty()) else {
             log.note(*line, path, "the volume's 'log-directory' is not below this 'subpath'");

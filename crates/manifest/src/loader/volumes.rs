@@ -11,7 +11,7 @@ use super::name_of;
 use super::section::{self, Section};
 use super::shared::{FILE_SYSTEMS, Remote};
 use crate::keys::VOLUME_FLOCKER;
-use crate::log_directory::{self, MAX_PATH};
+use crate::log_directory::{self, LogDirectory, MAX_PATH};
 use crate::policy::{self, HOOK_TIMES, MAX_REPLICAS};
 use crate::project::VolumeSource;
 use crate::read::{self, DAY_MS};
@@ -33,7 +33,7 @@ pub(super) struct Volumes {
     pub(super) remotes: BTreeMap<Name, Remote>,
     /// Those that choose a storage, and whether that is a plain directory.
     pub(super) plain: BTreeMap<Name, bool>,
-    /// The `log-directory` of those that have one.
+    /// The `log-directory` of those that have one: a path, or [`LogDirectory::OFF`].
     pub(super) log_directories: BTreeMap<Name, String>,
     /// Those that only one service writes.
     pub(super) writers: BTreeMap<Name, Writer>,
@@ -113,6 +113,11 @@ impl Volumes {
 
 fn read_log_directory(fields: &mut Section, is_in_pool: bool, log: &mut Log) -> Option<String> {
     let (written, line) = fields.located("log-directory", log)?;
+    match written.to_lowercase().as_str() {
+        LogDirectory::OFF => return is_in_pool.then(|| LogDirectory::OFF.to_owned()),
+        "true" => return None,
+        _ => {}
+    }
     let path = fields.at("log-directory");
     let directory = written.trim_start_matches("./").trim_end_matches('/');
     if !is_in_pool {

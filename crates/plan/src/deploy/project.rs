@@ -21,6 +21,7 @@ pub mod differences;
 pub mod endpoints;
 mod ensembles;
 pub mod files;
+mod first_restarts;
 mod groups;
 mod guesses;
 pub mod history;
@@ -28,7 +29,6 @@ mod homes;
 pub mod identity;
 mod image_volumes;
 mod layout;
-mod log_advice;
 pub mod mounts;
 mod names;
 pub mod node_notes;
@@ -91,8 +91,8 @@ pub struct Resolution {
     pub history: History,
     /// The mounts whose data changes.
     pub mounts: Vec<MountChange>,
-    /// Suggestions of `log-directory`. They hold only for btrfs pools.
-    pub log_advice: Vec<String>,
+    /// A note for each new database that restarts once. They hold only for btrfs pools.
+    pub first_restarts: Vec<String>,
 }
 
 struct Resolver<'a> {
@@ -176,10 +176,10 @@ pub fn resolve_after(
     resolver.check_deployed_paths()?;
     let mounts = resolver.compare_mounts(&planned, &orphans);
     let history = resolver.next_history(planned);
-    let log_advice = resolver.log_advice(&deployment, images);
+    let first_restarts = resolver.first_restarts(&deployment, images);
     let Resolver { record, warnings, .. } = resolver;
     let resolved = Resolved { record, deployment, orphans, warnings, notes };
-    Ok(Resolution { resolved, history, mounts, log_advice })
+    Ok(Resolution { resolved, history, mounts, first_restarts })
 }
 
 /// Refuses container options while a node cannot read them.

@@ -3,29 +3,7 @@
 use std::collections::BTreeMap;
 
 use flocker_model::ContainerSpec;
-
-const IMAGES: [&str; 12] = [
-    "mariadb",
-    "mongo",
-    "mongodb",
-    "mysql",
-    "mysql-server",
-    "percona",
-    "percona-server",
-    "pgvector",
-    "postgis",
-    "postgres",
-    "postgresql",
-    "timescaledb",
-];
-const SERVERS: [&str; 4] = ["mariadbd", "mongod", "mysqld", "postgres"];
-const PORTS: [u16; 3] = [3306, 5432, 27017];
-
-/// Whether its image is that of such a server. Each writes a transaction to disk before it acknowledges that.
-pub fn has_server_image(container: &ContainerSpec) -> bool {
-    let image = container.image.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
-    image.is_some_and(|image| IMAGES.contains(&image))
-}
+use flocker_plan::servers::{has_plain_command, has_server_image, is_default_port};
 
 /// Whether this runs such a server, and nothing in its definition moves or closes the port.
 pub(super) fn opens_default_port(
@@ -42,14 +20,11 @@ pub(super) fn opens_default_port(
     };
     let sets_port = |(name, value): (&String, &String)| {
         (["PGPORT", "MYSQL_TCP_PORT"].contains(&name.as_str()) || name.ends_with("_PORT_NUMBER"))
-            && value.parse::<u16>().is_ok_and(|port| !PORTS.contains(&port))
+            && value.parse::<u16>().is_ok_and(|port| !is_default_port(port))
     };
     has_server_image(container)
-        && container.entrypoint.is_none()
-        && container.port.is_none_or(|port| PORTS.contains(&port))
-        && command
-            .first()
-            .is_none_or(|word| word.starts_with('-') || SERVERS.contains(&word.as_str()))
+        && has_plain_command(container, command)
+        && container.port.is_none_or(is_default_port)
         && !command.iter().any(changes_port)
         && !variables.iter().any(sets_port)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use flocker_base::{Private, ServiceId};
 use flocker_documents::isolation::Mark;
 use flocker_documents::{FieldChange, Setting};
+use flocker_manifest::log_directory::LogDirectory;
 use flocker_manifest::naming::Naming;
 use flocker_manifest::route::rules::Rules;
 use flocker_model::{
@@ -214,7 +215,8 @@ fn add_options(lines: &mut Lines, service: &ServiceSpec, volume: &str) {
         "storage",
         setup.plain_directory.map(|it| if it { "dir" } else { "pool" }.to_owned()),
     );
-    lines.add_some("log-directory", options.log_directory().map(|directory| directory.path));
+    let off = LogDirectory::is_off(options).then(|| LogDirectory::OFF.to_owned());
+    lines.add_some("log-directory", options.log_directory().map(|log| log.path).or(off));
     lines.add_some("default variables", has_variables.then(|| "HOST, PORT, links".to_owned()));
     for dependency in &options.depends_on {
         let optional = if setup.optional.contains(&dependency.service) { ", optional" } else { "" };

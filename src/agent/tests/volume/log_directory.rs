@@ -6,6 +6,8 @@ use crate::agent::diagnosis::mesh_status;
 use crate::agent::wiring::testing::{TestCluster, eventually};
 use crate::api::ProblemKind;
 
+mod default;
+
 const KEY: &str = "x-flocker: {log-directory: wal}";
 const FILE: &str = "services: {db: {image: db, restart: always, volumes: ['a:/data']}}
 volumes: {a: {x-flocker: {log-directory: wal}}}";
@@ -87,40 +89,6 @@ volumes: {{a: {{{KEY}}}, b: {{{other}}}, c: }}"
     cluster.change_member(1, |member| member.facts.version = "0.3.0+c3ff".to_owned());
     let error = cluster.try_up(FILE).await.expect_err("a node is old");
     assert!(error.message.contains("'log-directory' while"), "{error}");
-}
-
-#[tokio::test]
-async fn the_key_is_suggested_with_the_path_of_the_log() {
-    const POSTGRES: &str = r#"{"Architecture":"any","Config":{"Cmd":["postgres"],
-        "Env":["PGDATA=/pg/18/docker"],"Volumes":{"/pg":{}}}}"#;
-    let mut cluster = TestCluster::with_containers(1).await;
-    cluster.override_docker(0, |head| head.contains("/images/").then_some((200, POSTGRES)));
-    for (storage, service, volume, expected) in [
-        ("btrfs", "['a:/pg']", "", Some("18/docker/pg_wal")),
-        ("btrfs", "['a:/pg/data'], environment: [PGDATA=/pg/data]", "", Some("pg_wal")),
-        (
-            "btrfs",
-            "[{source: a, target: /pg/18, volume: {subpath: x}}]",
-            "",
-            Some("x/docker/pg_wal"),
-        ),
-        ("btrfs", "['a:/pg/data']", "", None),
-        ("btrfs", "['a:/pg', '/fast:/pg/18/docker/pg_wal']", "", None),
-        ("btrfs", "['a:/pg'], command: psql", "", None),
-        ("btrfs", "['a:/pg'], x-flocker: {member-of: pg}", "", None),
-        ("btrfs", "['a:/pg']", KEY, None),
-        ("btrfs", "['a:/pg']", "x-flocker: {storage: dir}", None),
-        ("zfs", "['a:/pg']", "", None),
-    ] {
-        cluster.change_member(0, |member| member.facts.storage = storage.parse().ok());
-        let file = format!(
-            "services: {{db: {{image: own, volumes: {service}}}}}\nvolumes: {{a: {{{volume}}}}}"
-        );
-        let reply = cluster.try_up_as("test", &file, |request| request.plan = true).await;
-        let notes = reply.expect(service).notes;
-        let path = notes.iter().find_map(|note| note.split_once("log-directory: "));
-        assert_eq!(path.and_then(|(_, rest)| rest.strip_suffix("}'")), expected, "{file}");
-    }
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use crate::context::replicas::has_failover_candidate;
 use crate::service::gate;
 use crate::state::crashes::Crash;
 use crate::state::gate::{Intent, Permit, Unconditional};
+use crate::state::logs::Start;
 use crate::state::runs::one_off::is_one_off;
 use crate::volume::group::{self, Focus, Member};
 use crate::volume::queue::Next;
@@ -195,6 +196,9 @@ impl Controller {
             if let Some(service) = service.filter(|it| cx.is_current(&it.spec)) {
                 cx.services.update_failures.exited(&view, &service.spec, &why);
                 let ready_for = cx.services.readiness.served_for(exit.service, cx.now());
+                if ready_for.is_zero() {
+                    cx.health.logs.note(exit.service, Start::Failed);
+                }
                 let crash = Crash {
                     at: cx.now(),
                     was_ready: !ready_for.is_zero(),

@@ -388,6 +388,7 @@ mod tests {
             ("private-values", "scripts"),
             ("kept-settings", "scripts"),
             ("isolated-clones", "scripts"),
+            ("split-logs", "scripts"),
             ("removed-nodes", "scripts"),
         ];
         assert_eq!(found, expected.map(|(change, subject)| (change, [subject.to_owned()].into())));

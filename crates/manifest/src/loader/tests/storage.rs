@@ -227,6 +227,13 @@ volumes: {v: {x-flocker: {log-directory: ./pg/wal/}}, w: {}}
     }
     assert!(refusal("./pg/wal/", "wal, storage: dir").contains("not in a pool"));
     assert!(refusal("w: {}", "w: {x-flocker: {log-directory: wal}}").contains("only one volume"));
+    for (value, expected) in
+        [("false", Some("false")), ("true", None), ("false, storage: dir", None)]
+    {
+        let loaded = project(&[("compose.yaml", &text.replace("./pg/wal/", value))]);
+        let label = crate::log_directory::LogDirectory::LABEL;
+        assert_eq!(service(&loaded, "a").engine.options().label(label), expected, "{value}");
+    }
 }
 
 /// Loads one service with these mounts. `ROOT` has the project `My_Shop`, and `alias`, which is a link to it.

@@ -55,19 +55,6 @@ const LAUNCHERS: Words = &["sh", "bash", "ash", "exec", "env", "tini", "dumb-ini
 
 /// Where a service keeps its data, if it runs a known database. A client in the same image has no such place.
 pub(super) fn data_directory(draft: &ServiceDraft, layout: &ImageLayout) -> Option<String> {
-    recognize(draft, layout).map(|(_, directory)| directory)
-}
-
-/// Where a service keeps its write-ahead log, if it runs PostgreSQL with the usual layout.
-pub(super) fn postgres_log(draft: &ServiceDraft, layout: &ImageLayout) -> Option<String> {
-    let (database, directory) = recognize(draft, layout)?;
-    let is_old = layout.environment.iter().any(|line| line.starts_with("PG_MAJOR=9."));
-    let is_moved = draft.environment.contains_key("POSTGRES_INITDB_WALDIR");
-    (database.programs.contains(&"postgres") && !is_old && !is_moved)
-        .then(|| format!("{directory}/pg_wal"))
-}
-
-fn recognize(draft: &ServiceDraft, layout: &ImageLayout) -> Option<(&'static Database, String)> {
     let container = draft.engine.container()?;
     let entrypoint = container.entrypoint.as_ref().unwrap_or(&layout.entrypoint);
     // The entry points of the official images put the server before options or a configuration file.
@@ -114,7 +101,7 @@ fn recognize(draft: &ServiceDraft, layout: &ImageLayout) -> Option<(&'static Dat
     let is_lasting = directory.starts_with('/')
         && !directory.contains('$')
         && ["/tmp", "/run", "/dev"].iter().all(|root| !Path::new(directory).starts_with(root));
-    is_lasting.then(|| (database, directory.trim_end_matches('/').to_owned()))
+    is_lasting.then(|| directory.trim_end_matches('/').to_owned())
 }
 
 /// Whether some database in this image would keep its data there by default.

@@ -163,11 +163,7 @@ impl Resolver<'_> {
     }
 
     /// The target of the mount that contains a path, and whether it is populated from the image.
-    pub(super) fn innermost_mount(
-        &self,
-        draft: &ServiceDraft,
-        path: &str,
-    ) -> Option<(String, bool)> {
+    fn innermost_mount(&self, draft: &ServiceDraft, path: &str) -> Option<(String, bool)> {
         let path = Path::new(path);
         let options = draft.engine.options();
         let mirrors = options.mirrors().reads;

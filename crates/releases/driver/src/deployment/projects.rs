@@ -242,8 +242,8 @@ impl<'a> Setting<'a> {
         flocker_agent::volume::storage::check(cx, deployment)?;
         log_directory::check(cx, deployment)?;
         warnings.extend(self.cloning.warnings.iter().chain(&self.warning).cloned());
-        if log_directory::is_available(cx) {
-            resolution.resolved.notes.extend_from_slice(&resolution.log_advice);
+        if request.plan && log_directory::is_default(cx) {
+            resolution.resolved.notes.extend_from_slice(&resolution.first_restarts);
         }
         let known = || self.history.as_ref()?.directory.clone();
         resolution.history.directory = self.origin.directory.map(str::to_owned).or_else(known);

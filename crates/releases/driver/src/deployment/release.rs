@@ -18,8 +18,8 @@ use flocker_gossip::model::{
 };
 use flocker_manifest::route::rules::{Rules, url};
 use flocker_plan::model::Decode as _;
+use flocker_plan::servers;
 use flocker_records::annotations::BACKUP_POLICY;
-use flocker_records::lifecycle::database;
 use flocker_records::route_changes::{Authority, Reviewed, RouteChange};
 use flocker_records::updates;
 use flocker_records::view::is_from_file;
@@ -309,7 +309,7 @@ impl Draft {
         };
         let servers = present.specs().filter(|old| {
             let is_member = old.member.is_some() || old.options().ensemble().is_some();
-            let is_durable = old.engine.container().is_some_and(database::has_server_image);
+            let is_durable = old.engine.container().is_some_and(servers::has_server_image);
             old.volume.is_some() && !old.stopped && !old.options().job && !is_member && !is_durable
         });
         servers.filter(is_stopped).map(|old| old.id).collect()

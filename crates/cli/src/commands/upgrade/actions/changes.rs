@@ -122,7 +122,7 @@ const OF_0_5: [Change; 6] = [
     },
 ];
 
-const OF_0_6: [Change; 21] = [
+const OF_0_6: [Change; 22] = [
     Change {
         name: "storage-driver",
         advice: "These nodes can run no container until Docker uses overlay2 there. \
@@ -254,6 +254,12 @@ const OF_0_6: [Change; 21] = [
         name: "existing-clones",
         advice: "These clones stay as they are. One that is removed and cloned again is isolated.",
         affects: |facts| facts.effects.clones.clone(),
+    },
+    Change {
+        name: "split-logs",
+        advice: "A database's log leaves the btrfs pool at its next start. A script that copies a running \
+            database from the pool must use 'flocker volume export' instead.",
+        affects: scripts,
     },
     Change {
         name: "removed-nodes",
