@@ -46,3 +46,18 @@ setup sed -i '/environment:/a\    restart: always' compose.yaml
 setup deploy 1
 refute "with a restart policy, the update fails too" deploy 2
 check "and the previous version runs unasked" soon 60 runs_first
+
+cat >compose.yaml <<'YAML'
+services:
+  import:
+    image: busybox:debian
+    environment: [VERSION]
+    stop_grace_period: 1s
+    command: [sh, -c, 'if [ $$VERSION = 2 ]; then sleep 2; exit 1; fi; exec sleep 9999']
+    deploy: {placement: {constraints: [node.hostname == host-1]}}
+YAML
+export COMPOSE_PROJECT_NAME=once
+setup deploy 1
+refute "the update of a task without a volume fails" deploy 2
+sleep 5
+equal "each version has started once" 2 "$(grep -c 'started an instance service=import' "$(host_directory 1)/agent.log")"

@@ -12,7 +12,7 @@ use flocker_base::sync::locked;
 use flocker_base::{ServiceId, VolumeId};
 use flocker_engine::{Ended, Exit};
 use flocker_gossip::map::{Annotation, Edit, MapView};
-use flocker_gossip::model::{ServiceProgress, ServiceSpec};
+use flocker_gossip::model::{FailureAction, ServiceProgress, ServiceSpec};
 use flocker_plan::deploy::project::unit;
 use flocker_plan::model::Decode as _;
 use flocker_records::annotations::UNHEALTHY;
@@ -38,6 +38,8 @@ const BATCH: Duration = Duration::from_millis(100);
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// Time for a job's writes to reach a replica.
 const REPLICATE_DEADLINE: Duration = Duration::from_secs(30);
+/// Time for the rollback of a failed update. There is none if Docker or a dependency may have caused the failure.
+const ROLLBACK_WAIT: Duration = Duration::from_secs(10);
 /// The wait after a record could not be written.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -183,7 +185,10 @@ impl Reporter {
             match code {
                 Some(code) => record_exit(&cx, &spec, code, &exit).await,
                 // It has failed its update, whose policy decides what runs next.
-                None => tasks::forget(&cx, service, exit.service).await,
+                None => {
+                    until_rolled_back(&cx, &spec).await;
+                    tasks::forget(&cx, service, exit.service).await;
+                }
             }
             exit
         });
@@ -206,6 +211,16 @@ impl Reporter {
             .retain(|id| self.recording.contains(&id) || running.iter().any(|it| it.service == id));
         self.cx.wake.for_all();
     }
+}
+
+/// Waits for the rollback of a task's failed update, if one is due. Meanwhile the failed version cannot start again.
+async fn until_rolled_back(cx: &Context, spec: &ServiceSpec) {
+    let is_due = || {
+        updates::pending(&cx.map_view(), spec)
+            .is_some_and(|pending| pending.policy.failure_action == FailureAction::Rollback)
+            && cx.map_view().service(&spec.id).is_some_and(|listed| listed.spec == *spec)
+    };
+    cx.map_changes().until(ROLLBACK_WAIT, || (!is_due()).then_some(())).await;
 }
 
 async fn record_exit(cx: &Context, spec: &ServiceSpec, code: i32, exit: &Exit) {
