@@ -31,6 +31,11 @@ def on_node(name: str) -> dict[str, object]:
     return {"deploy": {"placement": {"constraints": [f"node.hostname == {name}"]}}}
 
 
+def preferring(name: str) -> dict[str, object]:
+    """The keys that put a service on a node. A constraint would also keep its replicas off the other nodes."""
+    return {"deploy": {"placement": {"x-flocker": {"prefer": [f"node.hostname == {name}"]}}}}
+
+
 def deploy(project: str, services: Mapping[str, Mapping[str, object]], volumes: Mapping[str, object]) -> None:
     labelled = {name: {**keys, "labels": {"measured": f"{project}.{name}"}} for name, keys in services.items()}
     flocker("deploy", "-p", project, "--wait", "-", text=json.dumps({"services": labelled, "volumes": volumes}))
@@ -64,11 +69,10 @@ def require_current_replicas() -> None:
 
 def replicate(project: str, volume: str) -> None:
     """Replicates what a turn has written, which would otherwise happen in another side's turn."""
-    flocker("-p", project, "snapshot", "create", volume)
-    wait_for(require_current_replicas)
+    flocker("-p", project, "snapshot", "create", volume, "--timeout=10m")
+    wait_for(require_current_replicas, seconds=900)
 
 
-def require_split_log(project: str, service: str, mount: str, log: str) -> None:
-    """Fails unless the service sees its log directory on another file system than the rest of its volume."""
-    devices = flocker("-p", project, "exec", "-T", service, "busybox", "stat", "-Lc%d", mount, f"{mount}/{log}").split()
-    require(len(set(devices)) == 2, f"log-directory is not in effect for {project}")
+def is_log_split(project: str, volume: str) -> bool:
+    details = json.loads(flocker("-p", project, "volume", "show", volume, "--json"))
+    return bool((details.get("log_directory") or {}).get("split"))

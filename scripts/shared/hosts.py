@@ -1,5 +1,6 @@
 """Starts simulated hosts, runs commands and clients on them, and causes their outages."""
 
+import itertools
 import json
 import os
 import select
@@ -55,6 +56,14 @@ class Host:
 
     def docker(self, *words: str, check: bool = True) -> str:
         return run("docker", f"--host=unix://{self.directory}/docker.sock", *words, check=check)
+
+    def state_directory(self) -> Path:
+        """With the host's own mounts."""
+        options = dict(itertools.pairwise(self.launch))
+        return Path(f"/proc/{options['--target']}/root{options['--state-dir']}")
+
+    def volume_directory(self, volume_id: str) -> Path:
+        return self.state_directory() / "pool/flocker/volumes" / volume_id.replace("-", "")
 
     def start_agent(self) -> None:
         with (self.directory / "agent.log").open("a") as log:

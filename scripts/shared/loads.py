@@ -1,10 +1,23 @@
 """Load generators. Each returns a rate per second, and fails if a request does."""
 
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 
 from shared.commands import CheckError, require, run, wait_for
+
+ENDLESS = 2_000_000_000
+# One transaction for each row, with a write-ahead log that is synced at each commit.
+SQLITE_INSERTS = """
+import sqlite3, sys, time
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.executescript("pragma journal_mode = wal; pragma synchronous = full; drop table if exists rows; create table rows (text)")
+seconds = int(sys.argv[2])
+end = time.monotonic() + seconds
+while time.monotonic() < end:
+    database.execute("insert into rows values (hex(randomblob(50)))")
+print(database.total_changes / seconds)
+"""
 
 
 @dataclass(frozen=True)
@@ -16,8 +29,8 @@ class Target:
     port: int | None = None
 
     def run(self, program: str, *options: object, timeout: float = 900) -> str:
-        port = ["-P" if program.startswith("mariadb") else "-p", self.port] if self.port else []
-        return run(*self.launcher, program, "-h", self.host, *port, *options, timeout=timeout)
+        port = ["-p" if program.startswith("redis") else "--port", self.port] if self.port else []
+        return run(*self.launcher, program, "--host" if program == "mongosh" else "-h", self.host, *port, *options, timeout=timeout)
 
 
 def figure(pattern: str, output: str) -> float:
@@ -42,7 +55,7 @@ def redis_benchmark(target: Target, options: str) -> float:
 
 
 def initialize_pgbench(target: Target, scale: int) -> None:
-    target.run("pgbench", "-Upostgres", "--initialize", "--quiet", f"--scale={scale}", "postgres")
+    target.run("pgbench", "-Upostgres", "--initialize", "--quiet", f"--scale={scale}", "postgres", timeout=3600)
 
 
 def pgbench(target: Target, seconds: int, *options: str) -> float:
@@ -51,10 +64,42 @@ def pgbench(target: Target, seconds: int, *options: str) -> float:
     return figure(r"tps = ([\d.]+)", output)
 
 
-def mariadb_inserts(target: Target, count: int) -> float:
-    # It reports a failed query on the standard error, and still exits with 0.
-    merged = Target(target.host, [*target.launcher, "sh", "-c", '"$@" 2>&1', "sh"], target.port)
+def rate_of_endless(target: Target, seconds: int, count: Callable[[], float], program: str, *options: object) -> float:
+    """Runs a load that has no time limit of its own, and asks the server how much it has done."""
+    before = count()
+    # mariadb-slap reports a failed query on the standard error, and its other clients go on.
+    limit = ["sh", "-c", f'timeout {seconds} "$@" 2>&1; [ $? = 124 ]', "sh"]
+    output = replace(target, launcher=[*target.launcher, *limit]).run(program, *options, timeout=seconds + 120)
+    require("error" not in output.lower(), f"requests failed:\n{output}")
+    return (count() - before) / seconds
+
+
+def mariadb_inserts(target: Target, seconds: int) -> float:
+    login = ["-uroot", "-psecret"]
+    target.run("mariadb", *login, "-e", "drop database if exists mysqlslap")
+
+    def inserts() -> float:
+        return figure(r"(\d+)", target.run("mariadb", *login, "-Ne", "show global status like 'Com_insert'"))
+
     load = ["--auto-generate-sql", "--auto-generate-sql-load-type=write", "--auto-generate-sql-add-autoincrement"]
-    output = merged.run("mariadb-slap", "-uroot", "-psecret", "--concurrency=8", f"--number-of-queries={count}", *load)
-    require("error" not in output.lower(), f"queries failed:\n{output}")
-    return count / figure(r"Average number of seconds to run all queries: ([\d.]+)", output)
+    return rate_of_endless(target, seconds, inserts, "mariadb-slap", *login, "--concurrency=8", f"--number-of-queries={ENDLESS}", *load)
+
+
+def redis_sets(target: Target, seconds: int, keys: int) -> float:
+    def commands() -> float:
+        return figure(r"total_commands_processed:(\d+)", target.run("redis-cli", "info", "stats"))
+
+    return rate_of_endless(target, seconds, commands, "redis-benchmark", "--csv", "-t", "set", "-d", 100, "-r", keys, "-n", ENDLESS)
+
+
+def mongo_inserts(target: Target, seconds: int) -> float:
+    """Each insert waits for the journal."""
+    insert = "{op: 'insert', ns: 'test.rows', doc: {text: {'#RAND_STRING': [100]}}, writeCmd: true, writeConcern: {j: true}}"
+    script = f"""db.rows.drop();
+        const result = benchRun({{ops: [{insert}], parallel: 8, seconds: {seconds}, host: db.getMongo().host}});
+        print(Number(result.errCount) ? tojson(result) : 'rate ' + result.insert)"""
+    return figure(r"rate ([\d.]+)", target.run("mongosh", "--quiet", "--eval", script, timeout=seconds + 120))
+
+
+def sqlite_inserts(container: str, file: str, seconds: int) -> float:
+    return float(run("docker", "exec", container, "python3", "-c", SQLITE_INSERTS, file, seconds, timeout=seconds + 120))

@@ -8,6 +8,7 @@ from pathlib import Path
 from statistics import mean
 
 from shared.commands import require
+from shared.profiling import profiled
 
 
 def positive(text: str) -> int:
@@ -47,15 +48,34 @@ def wait_until_idle() -> bool:
     return False
 
 
-def compare(title: str, sides: Mapping[str, Callable[[], float]], rounds: int, baselines: int = 1) -> None:
-    """Each side returns its rate. Every second round is reversed, which cancels a drift in the machine's speed."""
+def compare(
+    title: str,
+    sides: Mapping[str, Callable[[], float]],
+    rounds: int,
+    baselines: int = 1,
+    catch_up: Callable[[str], None] | None = None,
+) -> None:
+    """Each side returns its rate. Every second round is reversed, which cancels a drift in the machine's speed.
+
+    `catch_up` finishes the work that a side's turn has left behind. A second table counts its time as part of the turn.
+    """
     rates: dict[str, list[float]] = {name: [] for name in sides}
+    charged: dict[str, list[float]] = {name: [] for name in sides}
     disturbed = 0
     for number in range(rounds):
         for name in reversed(rates) if number % 2 else rates:
             disturbed += not wait_until_idle()
-            rates[name].append(sides[name]())
+            with profiled(name):
+                began = time.monotonic()
+                rate = sides[name]()
+                seconds = time.monotonic() - began
+                if catch_up:
+                    catch_up(name)
+                charged[name].append(rate * seconds / (time.monotonic() - began))
+            rates[name].append(rate)
     report(f"{title}, per second", rates, baselines)
+    if catch_up:
+        report(f"{title}, per second, with the catching up", charged, baselines)
     if disturbed:
         print(f"  warning: the machine was busy before {disturbed} of {rounds * len(sides)} turns", flush=True)
 

@@ -4,7 +4,7 @@
 # A release needs these to have passed on some commit since the release before it.
 groups['long']="server power_cuts openzfs fuzz mutants simulate$(printf ' upgrade_from_%s' "${releases[@]:0:${#releases[@]}-1}")"
 # Run one of these after changing what it checks.
-groups['topics']='agents_long sequences faults recovery applications operations members sessions newest_docker platforms'
+groups['topics']='agents_long sequences faults recovery databases applications operations members sessions newest_docker platforms'
 
 # FLOCKER_OLD_RELEASE names the files of the release to upgrade from.
 step_server() {
@@ -77,6 +77,11 @@ step_recovery() {
   scripts/checks/restore-points
   scripts/checks/ways-back
   scripts/checks/log-directory
+}
+
+step_databases() {
+  need_release
+  scripts/checks/databases
 }
 
 step_applications() {
