@@ -527,6 +527,7 @@ fn master_again(master: &Fresh) -> DirBackend {
         snapshots: Slots::new(SNAPSHOTS),
         clock: Arc::new(SystemClock),
         current_format: Arc::default(),
+        watcher: Watcher::default(),
         _lock: Lock(File::open(master.folder.path().join("lock")).expect("open")),
     }
 }
