@@ -9,6 +9,7 @@ mod next_day;
 pub(crate) mod plan;
 mod rehearsal;
 mod schedule;
+mod shipped_log;
 mod way_back;
 
 use crate::checks::settled::{self, is_quiet};
@@ -29,6 +30,8 @@ use plan::{Ending, Plan};
 pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 /// One in so many seeds is a project's life on three nodes.
 const LIFE_EVERY: u64 = 7;
+/// One in so many of the others is a busy PostgreSQL.
+const SHIPPED_LOG_EVERY: u64 = 23;
 
 pub(crate) async fn run(arguments: &Arguments) {
     let Arguments { seed, only, .. } = arguments;
@@ -40,6 +43,9 @@ pub(crate) async fn run(arguments: &Arguments) {
     let work = async {
         if arguments.model || (only.is_empty() && seed % LIFE_EVERY == LIFE_EVERY - 1) {
             run_life(if arguments.model { 1 } else { 3 }, selected).await
+        } else if only.is_empty() && seed.is_multiple_of(SHIPPED_LOG_EVERY) {
+            create_cluster(3).await?;
+            Box::pin(shipped_log::run()).await
         } else {
             run_cluster(&Plan::choose(*seed, only), selected).await
         }

@@ -19,6 +19,7 @@ use crate::file_tree::{self, Pace, Sound, Tree};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
+use crate::wal::Spool;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
@@ -302,6 +303,15 @@ pub trait Backend: Send + Sync + Debug {
     /// # Errors
     /// [`BackendError::NoVolume`], or what the disk said.
     fn log_directory(&self, _volume: VolumeId) -> Result<Option<PathBuf>> {
+        Ok(None)
+    }
+
+    /// Where a replica keeps a database's shipped log, if this storage can use one. [`Backend::promote`] adds what
+    /// continues the newest snapshot, and [`Backend::settle`] makes a branch of what a new master lacks.
+    ///
+    /// # Errors
+    /// [`BackendError::NoVolume`].
+    fn shipped_log(&self, _volume: VolumeId) -> Result<Option<Arc<Spool>>> {
         Ok(None)
     }
 

@@ -33,6 +33,7 @@ use crate::hooks::{Quiesce, Still};
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
+use crate::wal::Spool;
 use crate::watch::{Place, Watcher};
 
 mod apply;
@@ -54,6 +55,7 @@ mod prefetch;
 mod presence;
 mod record;
 mod retention;
+mod shipped;
 mod snapshot;
 mod space;
 mod stream;
@@ -119,6 +121,7 @@ impl BtrfsBackend {
             }
         }
         log::remove_strays(&logs, &volumes);
+        shipped::remove_orphans(&logs, &volumes)?;
         // What a process before this one wrote last shows in the subvolumes' generations from now on.
         subvolume::flush(&folder)?;
         Ok(Self {
@@ -329,6 +332,10 @@ impl Backend for BtrfsBackend {
         self.volume(volume)?.log_directory()
     }
 
+    fn shipped_log(&self, volume: VolumeId) -> Result<Option<Arc<Spool>>> {
+        Ok(Some(Arc::clone(&self.volume(volume)?.shipped)))
+    }
+
     fn demote(&self, volume: VolumeId, keep: &Keep) -> Result<Option<BranchInfo>> {
         self.volume(volume)?.demote(keep)
     }
@@ -412,7 +419,8 @@ impl Backend for BtrfsBackend {
         }
         let mut opened = self.opened()?;
         opened.remove(&id);
-        Volume::destroy(&self.path(id), &self.logs)
+        Volume::destroy(&self.path(id), &self.logs)?;
+        volume.shipped.destroy()
     }
 
     fn usage(&self, volume: VolumeId) -> Result<Usage> {

@@ -23,6 +23,7 @@ use crate::hooks::Quiesce;
 use crate::model::{Ancestor, BranchInfo, Destroy, Guid, Keep, SnapshotInfo, StreamHeader, Usage};
 use crate::retention::Retention;
 use crate::space::{PoolSpace, VolumeSpace};
+use crate::wal::Spool;
 
 mod conversion;
 #[cfg(test)]
@@ -324,6 +325,10 @@ impl Backend for DualBackend {
         if let Ok(current) = self.current(volume) {
             current.will_build_on(volume, snapshot);
         }
+    }
+
+    fn shipped_log(&self, volume: VolumeId) -> Result<Option<Arc<Spool>>> {
+        self.current(volume)?.shipped_log(volume)
     }
 
     fn settle(&self, volume: VolumeId) -> Result<()> {

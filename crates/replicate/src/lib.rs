@@ -14,6 +14,7 @@
 //! replicator tree
 //! session dir dual missing btrfs zfs remote_tree transfer
 //! backend
+//! wal
 //! file_tree watch
 //! fs
 //! error space
@@ -73,6 +74,7 @@ cfg_if::cfg_if! {
         pub mod replicator;
         pub mod session;
         mod watch;
+        pub mod wal;
         pub mod zfs;
 
         pub use backend::Backend;

@@ -43,6 +43,7 @@ mod pruning;
 mod rejected_bases;
 mod relay;
 mod schedule;
+mod shipping;
 mod snapshots;
 mod thinning;
 mod verify;
@@ -125,6 +126,7 @@ struct Inner {
     /// Snapshots for which services are readied: each goes on to its end.
     readied: TaskTracker,
     incoming: Incoming,
+    shipping: Arc<shipping::Shipping>,
     refusals: Mutex<rejected_bases::Refusals>,
     /// The volumes of which no snapshot is taken for now.
     paused: Mutex<HashSet<VolumeId>>,
@@ -216,6 +218,7 @@ impl Replicator {
             turns: Mutex::default(),
             readied: TaskTracker::new(),
             incoming: Incoming::default(),
+            shipping: Arc::new(shipping::Shipping::new()),
             refusals: Mutex::default(),
             paused: Mutex::default(),
             interim: Mutex::default(),
@@ -227,7 +230,11 @@ impl Replicator {
 
     /// Runs the schedule until told to stop. A second call returns at once.
     pub async fn run(&self, shutdown: CancellationToken) {
-        driver::run(&self.inner, shutdown).await;
+        tokio::select! {
+            biased;
+            () = Box::pin(driver::run(&self.inner, shutdown)) => {}
+            () = Box::pin(shipping::run(&self.inner)) => {}
+        }
     }
 
     /// Says what this node is master of; the whole of it, each time.

@@ -25,6 +25,7 @@ use crate::error::BackendError;
 
 mod compression;
 pub(crate) mod history;
+pub(crate) mod log;
 mod outlet;
 pub(crate) mod pipe;
 mod receive;

@@ -58,7 +58,7 @@ pub(crate) struct Container {
     pub(crate) unsaved: Option<u32>,
     pub(super) memory: Memory,
     /// It has no network any more, and so no clients.
-    pub(super) is_cut_off: bool,
+    pub(crate) is_cut_off: bool,
     next_write: Duration,
     last_write: Option<usize>,
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{Epoch, ServiceId, StoreId, VolumeId};
+use flocker_base::{Epoch, ServiceId, StoreId, VolumeId, WallTime};
 use flocker_engine::EngineError;
 use flocker_gossip::lease::LeaseError;
 use flocker_gossip::model::VolumeSpec;
@@ -19,6 +19,7 @@ use super::{
     storage,
 };
 use crate::context::Context;
+use crate::context::capabilities::{Capability, lacks};
 use crate::context::error::StepError;
 use crate::context::replicas::failover_candidates;
 use crate::context::takeover::lacks_shared_storage;
@@ -258,6 +259,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     let shut = tokio::time::timeout(STREAM_CLOSE_TIMEOUT, cx.replicator.shut(volume, epoch)).await;
     // After that it has ended but for its live folder, and the storage itself waits for that.
     let _shut = shut.ok();
+    let log_until = if former.is_none() { Box::pin(gather_log(cx, volume)).await } else { None };
     still_held(cx, volume, epoch)?;
     // The note comes first: a crash in between leaves a note on a replica, which costs nothing;
     // a writable copy without a note would lose its tail.
@@ -270,7 +272,7 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
         shared.backend.promote(volume)
     });
     let (promoted, ()) =
-        tokio::join!(promoted, Box::pin(rewinds::note_promotion(cx, volume, epoch)));
+        tokio::join!(promoted, Box::pin(rewinds::note_promotion(cx, volume, epoch, log_until)));
     match promoted? {
         Ok(_) => still_held(cx, volume, epoch),
         Err(BackendError::Superseded { .. }) => {
@@ -282,6 +284,19 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
             Err(error.into())
         }
     }
+}
+
+/// An election compares snapshots, so another replica may have more of a database's shipped log. Returns the time up
+/// to which this one has it afterwards.
+async fn gather_log(cx: &Context, volume: VolumeId) -> Option<WallTime> {
+    let last = cx.placement(volume)?;
+    if cx.elections().was_handed_over(volume, last.epoch) {
+        return None;
+    }
+    let mut others = last.replicas;
+    others.retain(|node| ![cx.me, last.holder].contains(node));
+    others.retain(|node| cx.is_live(*node) && !lacks(cx, *node, Capability::Keeping));
+    cx.replicator.gather_log(volume, &others).await
 }
 
 /// A copy that is not writable has no tail: without the note it is made writable again, as soon as that can be.

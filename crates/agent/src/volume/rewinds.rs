@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flocker_base::{Epoch, Name, StoreId, VolumeId};
+use flocker_base::{Epoch, Name, StoreId, VolumeId, WallTime};
 use flocker_documents::finding::{Finding, Kind};
 use flocker_gossip::map::MapView;
 use flocker_records::annotations::REWIND;
@@ -17,7 +17,13 @@ const REPORT_PERIOD: Duration = Duration::from_secs(900);
 const MAX_REPORTED: usize = 3;
 
 /// Records a failover, unless this node was the last master, or has been handed the volume with all its writes.
-pub(super) async fn note_promotion(cx: &Context, volume: VolumeId, epoch: Epoch) {
+/// `log_until` is the time up to which a shipped log continues the newest snapshot.
+pub(super) async fn note_promotion(
+    cx: &Context,
+    volume: VolumeId,
+    epoch: Epoch,
+    log_until: Option<WallTime>,
+) {
     let view = cx.map_view();
     let Some(last) = cx.placement(volume).filter(|last| last.holder != cx.me) else { return };
     let is_recorded = REWIND.readable(&view, &volume).is_some_and(|known| known.epoch == epoch);
@@ -27,7 +33,8 @@ pub(super) async fn note_promotion(cx: &Context, volume: VolumeId, epoch: Epoch)
     {
         return;
     }
-    if let Some((_, snapshot)) = cx.replicator.head(volume) {
+    if let Some((_, taken_at)) = cx.replicator.head(volume) {
+        let snapshot = log_until.map_or(taken_at, |until| until.max(taken_at));
         note(cx, volume, epoch, Some(Failover { from: last.holder, to: cx.me, snapshot })).await;
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use flocker_base::{Epoch, Head, VolumeId, WallTime};
@@ -21,6 +21,7 @@ use crate::model::{
 };
 use crate::retention::Retention;
 use crate::space::PoolSpace;
+use crate::wal::Spool;
 
 mod failures;
 mod gate;
@@ -28,6 +29,7 @@ mod history;
 mod line;
 mod live;
 mod losses;
+mod shipped;
 mod snapshots;
 mod tree;
 
@@ -48,6 +50,7 @@ pub struct MemoryBackend {
     gates: Mutex<BTreeMap<Operation, tokio::sync::mpsc::Sender<Held>>>,
     space: Mutex<Option<PoolSpace>>,
     stamp: Mutex<String>,
+    spools: Mutex<BTreeMap<VolumeId, Arc<Spool>>>,
     wakers: Mutex<BTreeMap<VolumeId, Waker>>,
 }
 
@@ -65,6 +68,7 @@ impl MemoryBackend {
             gates: Mutex::default(),
             space: Mutex::default(),
             stamp: Mutex::default(),
+            spools: Mutex::default(),
             wakers: Mutex::default(),
         })
     }
@@ -291,7 +295,15 @@ impl Backend for MemoryBackend {
 
     fn settle(&self, volume: VolumeId) -> Result<()> {
         self.may(Operation::Settle)?;
-        self.with(volume, |memory| self.bring(volume, memory))
+        self.with(volume, |memory| {
+            let newest = memory.line.last().map(|kept| kept.info.head.epoch);
+            self.review_shipped(volume, memory, |epoch| Some(epoch) < newest)?;
+            self.bring(volume, memory)
+        })
+    }
+
+    fn shipped_log(&self, volume: VolumeId) -> Result<Option<Arc<Spool>>> {
+        self.with(volume, |_| Ok(Some(self.spool(volume))))
     }
 
     fn promote(&self, volume: VolumeId) -> Result<PathBuf> {
@@ -301,6 +313,7 @@ impl Backend for MemoryBackend {
                 let newest = memory.line.last().map_or(Head::NONE, |kept| kept.info.head);
                 return Err(BackendError::Superseded { volume, newest });
             }
+            self.add_shipped(volume, memory)?;
             memory.writable = true;
             Ok(self.folder(volume))
         })
@@ -452,6 +465,7 @@ impl Backend for MemoryBackend {
             }
         })?;
         locked(&self.volumes).remove(&volume);
+        self.spool(volume).destroy()?;
         let folder = self.folder(volume);
         fs::remove_dir_all(&folder).map_err(|e| BackendError::io("remove", folder, e))
     }

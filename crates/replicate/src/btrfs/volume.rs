@@ -29,10 +29,11 @@ use flocker_base::{Head, VolumeId, durable};
 use super::history::HISTORY;
 use super::incoming::Partial;
 use super::record::{Live, Record};
-use super::{checkpoint, ioctl, log, nested, subvolume};
+use super::{checkpoint, ioctl, log, nested, shipped, subvolume};
 use crate::error::{BackendError, Result};
 use crate::fs::mirror::Mirror;
 use crate::model::Guid;
+use crate::wal::Spool;
 
 pub(super) const STAGED: &str = "staged";
 
@@ -54,6 +55,7 @@ pub(super) struct Volume {
     pub(super) log_watch: log::Watch,
     /// What has been copied of the log before it is split. Locked after the work lock, if both are.
     pub(super) prefilled: Mutex<Mirror>,
+    pub(super) shipped: Arc<Spool>,
     /// The subvolumes in which this process staged snapshots.
     pub(super) stages: Mutex<HashMap<Guid, ioctl::Info>>,
 }
@@ -113,6 +115,7 @@ impl Volume {
             work: Mutex::default(),
             incoming: Mutex::new(None),
             history: Mutex::default(),
+            shipped: Arc::new(Spool::new(shipped::directory(&logs, id))),
             logs,
             mounting: Mutex::default(),
             log_watch: log::Watch::default(),
@@ -310,6 +313,7 @@ impl Volume {
         let record = self.record();
         match (record.live, record.newest()) {
             (Live::Standing, Some(newest)) if incoming.is_none() => {
+                self.review_shipped(&mut work, |epoch| epoch < newest.head.epoch)?;
                 self.prepare(&mut work, Some(&newest.guid))
             }
             _ => Ok(()),
@@ -321,16 +325,17 @@ impl Volume {
         self.incoming.try_lock().is_ok_and(|partial| partial.is_none())
     }
 
-    /// Makes the volume writable at its newest snapshot.
+    /// Makes the volume writable at its newest snapshot, with the shipped log that continues it.
     pub(super) fn promote(&self) -> Result<PathBuf> {
         let mut work = self.work();
         self.finish_join(&mut work)?;
         let live = self.path("live");
-        let mut record = Record::clone(&self.record());
-        if let Live::Writable { .. } = record.live {
+        if let Live::Writable { .. } = self.record().live {
             self.writable()?;
             return self.mount_log().map(|()| live);
         }
+        self.review_shipped(&mut work, |_| true)?;
+        let mut record = Record::clone(&self.record());
         let base = record.newest().map(|info| info.guid);
         self.clear_live()?;
         // A stream that was cut may have left `receiving` half changed: it is not ready then.
@@ -346,12 +351,16 @@ impl Volume {
             Some(guid) => subvolume::snapshot(&self.snapshot_path(guid), &live, false)?,
             None => subvolume::create(&live)?,
         }
+        if let Some(base) = base {
+            self.shipped.apply(base, &live)?;
+        }
         if record.limit_bytes.is_some() {
             subvolume::limit(&live, record.limit_bytes)?;
         }
         record.live = Live::Writable { base };
         self.commit(&mut work, record)?;
         work.calm = 0;
+        self.shipped.clear();
         Ok(live)
     }
 

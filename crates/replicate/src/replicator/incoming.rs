@@ -134,6 +134,23 @@ async fn serve_link(
         Purpose::Push => serve_push(inner, from, link, volume, epoch).await,
         Purpose::Follow(relay) => serve_follow(inner, (from, epoch), link, volume, relay).await,
         Purpose::History(snapshot) => history::serve(inner, from, link, volume, snapshot).await,
+        Purpose::Log => {
+            let admit = inner.admit(from, epoch);
+            let taken = session::log::take(link, &inner.backend, volume, epoch, &admit).await;
+            if let Err(error) = &taken {
+                link.refuse(error).await;
+            }
+            taken
+        }
+        Purpose::LogAfter { base, position } => {
+            let outlet = inner.outlet(from);
+            let given =
+                session::log::give(link, &inner.backend, volume, base, position, &outlet).await;
+            if let Err(error) = &given {
+                link.refuse(error).await;
+            }
+            given
+        }
         Purpose::Pull => {
             let (right, source) = (session::Right::Holder, inner.source(volume, from));
             let given = session::give(link, &inner.backend, volume, &right, &source).await;

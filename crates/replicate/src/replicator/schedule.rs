@@ -104,7 +104,6 @@ pub(crate) enum Event {
     /// The volume is to have no early snapshots until then.
     EarlySuspended(VolumeId, BootTime),
     /// Every replica has all writes up to `complete_at`, and no snapshot is needed before `until`.
-    #[cfg_attr(not(test), expect(dead_code, reason = "no log is shipped yet"))]
     Covered { volume: VolumeId, complete_at: BootTime, until: BootTime },
     /// The query ended: of those asked about, these may have changed.
     Looked(Result<BTreeSet<VolumeId>, String>),

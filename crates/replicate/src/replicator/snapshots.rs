@@ -129,8 +129,11 @@ impl Inner {
             None => self.guid(),
         };
         let quiesce = quiesce.unwrap_or_else(|| self.quiesce(volume, epoch));
+        let shipping = Arc::clone(&self.shipping);
+        let began = self.clock.boot();
         let taken = blocking(&self.backend, move |backend| {
-            backend.snapshot(volume, epoch, now, guid, &*quiesce)
+            let take = || backend.snapshot(volume, epoch, now, guid, &*quiesce);
+            shipping.around_snapshot(volume, began, take)
         })
         .await
         .map_err(into_backend)?;

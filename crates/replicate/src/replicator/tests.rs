@@ -29,6 +29,7 @@ mod hooks;
 mod limits;
 mod on_btrfs;
 mod relays;
+mod shipping;
 mod thinning;
 mod together;
 
@@ -265,6 +266,7 @@ impl Node {
             targets: targets.iter().map(|node| node.id).collect(),
             early: false,
             relays: BTreeMap::new(),
+            lag_limit: Duration::MAX,
             quiesce: Arc::new(Still),
             hooks: Arc::new(NoHooks),
         }]);

@@ -30,7 +30,7 @@ pub(crate) enum Right<'a> {
 }
 
 impl Right<'_> {
-    fn check(&self, volume: VolumeId) -> Result<(), SessionError> {
+    pub(super) fn check(&self, volume: VolumeId) -> Result<(), SessionError> {
         match self {
             Self::Master(fence, epoch) if fence.may_write(volume) != Some(*epoch) => {
                 Err(SessionError::Fenced { volume, epoch: *epoch })

@@ -17,6 +17,7 @@ use super::{SessionConfig, SessionError};
 use crate::fence::Reason;
 use crate::model::{Ancestor, Guid, StreamHeader};
 use crate::transport::Stream;
+use crate::wal::Label;
 
 /// The version of the protocol that this binary speaks.
 pub(crate) const VERSION: u8 = 2;
@@ -43,6 +44,13 @@ pub(crate) enum Purpose {
     Follow(StoreId),
     /// Send me this earlier snapshot, or this one of a branch. Releases before 0.6 cannot read it.
     History(Guid),
+    /// Take a shipment of a database's log. Releases before 0.6 cannot read it, nor the next.
+    Log,
+    /// Send me the shipments that continue this snapshot, from this position on.
+    LogAfter {
+        base: Guid,
+        position: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +63,8 @@ pub(crate) enum Message {
     End { checksum: [u8; 32] },
     Ack { guid: Guid, head: Head },
     Done,
+    Log(Box<Label>),
+    LogStored { recovers: bool },
 }
 
 /// A frame as it came.
@@ -233,6 +243,8 @@ pub(crate) fn unexpected(message: &Message, doing: &str) -> SessionError {
         Message::End { .. } => "end",
         Message::Ack { .. } => "ack",
         Message::Done => "done",
+        Message::Log(_) => "log",
+        Message::LogStored { .. } => "log stored",
     };
     SessionError::Protocol(format!("received an unexpected '{name}' while {doing}"))
 }

@@ -17,7 +17,7 @@ impl Controller {
     /// Notes what this node owes the volume's replicas; says whether that is something else than before.
     pub(super) fn owe(&mut self, spec: &VolumeSpec) -> bool {
         let terms = |(duty, service): &(Duty, Vec<ServiceId>)| {
-            let pace = (duty.interval, duty.early);
+            let pace = (duty.interval, duty.early, duty.lag_limit);
             (duty.epoch, pace, duty.targets.clone(), duty.relays.clone(), service.clone())
         };
         let duty = self.duty(spec);
@@ -93,6 +93,7 @@ impl Controller {
             epoch,
             interval: spec.policy.snapshot_interval,
             early: self.may_be_early(&spec.policy),
+            lag_limit: spec.policy.lag_limit,
             targets,
             relays,
             quiesce: services::quiesce(&self.cx, spec.id, &service),

@@ -232,7 +232,7 @@ impl Target {
 
 impl ScheduleConfig {
     /// The wait before the next attempt, up to a fifth longer or shorter by chance.
-    pub(super) fn back_off(&self, failures: u32, jitter: u64) -> Duration {
+    pub(in crate::replicator) fn back_off(&self, failures: u32, jitter: u64) -> Duration {
         let doubled = self.retry_first.saturating_mul(1 << failures.saturating_sub(1).min(16));
         let wait = doubled.min(self.retry_most);
         let share = u32::try_from(jitter % 401).unwrap_or(0);

@@ -14,6 +14,7 @@ fn duty(targets: &[&Node]) -> Duty {
         early: true,
         targets: targets.iter().map(|node| node.id).collect(),
         relays: BTreeMap::new(),
+        lag_limit: Duration::MAX,
         quiesce: Arc::new(Still),
         hooks: Arc::new(NoHooks),
     }

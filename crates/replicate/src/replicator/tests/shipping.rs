@@ -1,0 +1,181 @@
+//! A database's log between replicators: what a failover finds, and what becomes a branch.
+
+use tokio::time::sleep;
+
+use super::*;
+use crate::FolderTree;
+use crate::btrfs::tests::Disk;
+use crate::wal::fake::{FakePostgres, recovered};
+
+mod postgres;
+
+/// A master that ships its log and takes no snapshot by itself, and two replicas.
+struct Cluster {
+    net: Arc<Net>,
+    nodes: [Node; 3],
+    live: PathBuf,
+    shipper: JoinSet<()>,
+}
+
+impl Cluster {
+    fn new(backend: impl Fn(u8) -> Arc<dyn Backend>) -> Self {
+        let net = Arc::new(Net::default());
+        let nodes = [1, 2, 3].map(|number| node_on(&net, number, backend(number), None));
+        let [master, first, second] = &nodes;
+        let live = master.lead(1);
+        master.duty(1, 5000, &[first, second]);
+        let duties = &master.replicator.inner.duties;
+        duties.send_modify(|duties| duties.values_mut().for_each(|duty| duty.early = true));
+        Self { net, nodes, live, shipper: JoinSet::new() }
+    }
+
+    /// Ships the log, and writes and takes snapshots until the log stands in for them.
+    async fn begin(&mut self, mut write: impl FnMut()) {
+        let inner = Arc::clone(&self.nodes[0].replicator.inner);
+        self.shipper.spawn(async move { crate::replicator::shipping::run(&inner).await });
+        let standing_in = async {
+            while !self.is_covered() {
+                self.snapshot().await;
+                write();
+                sleep(Duration::from_millis(700)).await;
+            }
+        };
+        in_time(standing_in).await;
+    }
+
+    fn is_covered(&self) -> bool {
+        self.nodes[0].replicator.inner.cover(V).until > BootTime::ZERO
+    }
+
+    async fn snapshot(&self) {
+        for replica in &self.nodes[1..] {
+            self.nodes[0].to(replica).await.expect("is sent");
+        }
+    }
+
+    /// Ends the master, and makes a replica the next one, which first fetches from those that it asks.
+    async fn fail_over(&mut self, to: usize, asks: &[usize]) -> PathBuf {
+        self.shipper.shutdown().await;
+        let others = Vec::from_iter(asks.iter().map(|other| self.nodes[*other].id));
+        for other in &others {
+            self.nodes[to].replicator.fetch(V, *other, PATIENCE).await.expect("is fetched");
+        }
+        self.nodes[to].replicator.gather_log(V, &others).await;
+        self.nodes[to].lead(2)
+    }
+}
+
+impl Node {
+    fn shipments(&self, snapshot: Guid) -> usize {
+        self.backend.shipped_log(V).unwrap().unwrap().run(snapshot).unwrap().len()
+    }
+
+    fn branched(&self) -> Vec<Option<u64>> {
+        let branches = self.backend.branches(V).unwrap().into_iter();
+        let snapshots = branches.flat_map(|branch| branch.snapshots);
+        snapshots.map(|info| recovered(&*self.backend.open(V, info.guid).unwrap())).collect()
+    }
+}
+
+fn found_in(live: &Path) -> Option<u64> {
+    recovered(&FolderTree::new(live).unwrap())
+}
+
+/// The clock is paused, so this returns when all is shipped.
+async fn commit(server: &mut FakePostgres, value: u64) {
+    server.commit(value, 40_000).unwrap();
+    sleep(Duration::from_secs(1)).await;
+}
+
+async fn started(backend: impl Fn(u8) -> Arc<dyn Backend>) -> (Cluster, FakePostgres) {
+    let mut cluster = Cluster::new(backend);
+    let mut server = FakePostgres::start(&cluster.live).unwrap();
+    cluster.begin(|| server.commit(server.value() + 1, 70_000).unwrap()).await;
+    (cluster, server)
+}
+
+/// The first replica has the commits up to 102, and the second a newer snapshot and those up to 101.
+async fn with_uneven_replicas(backend: impl Fn(u8) -> Arc<dyn Backend>) -> Cluster {
+    let (cluster, mut server) = started(backend).await;
+    commit(&mut server, 100).await;
+    cluster.nodes[0].to(&cluster.nodes[2]).await.expect("is sent");
+    server.checkpoint().unwrap();
+    commit(&mut server, 101).await;
+    let away = cluster.net.nodes.lock().unwrap().remove(&cluster.nodes[2].id).unwrap();
+    commit(&mut server, 102).await;
+    cluster.net.nodes.lock().unwrap().insert(cluster.nodes[2].id, away);
+    cluster
+}
+
+/// A new master has the longest log that it can reach, and a longer one becomes a branch.
+async fn fail_over_in_each_way(backend: impl Fn(u8) -> Arc<dyn Backend>) {
+    for (round, to, asks, found, branched) in
+        [(0, 1, &[2][..], 102, &[][..]), (10, 2, &[1], 102, &[]), (20, 2, &[], 101, &[Some(102)])]
+    {
+        let mut cluster = with_uneven_replicas(|number| backend(round + number)).await;
+        let live = cluster.fail_over(to, asks).await;
+        assert_eq!(found_in(&live), Some(found), "round {round}");
+        let (master, replica) = (&cluster.nodes[to], &cluster.nodes[3 - to]);
+        let base = *replica.guids().last().unwrap();
+        master.to(replica).await.expect("is sent");
+        assert_eq!(replica.branched(), branched, "round {round}");
+        assert_eq!([master, replica].map(|node| node.shipments(base)), [0, 0]);
+    }
+}
+
+fn memory(_number: u8) -> Arc<dyn Backend> {
+    Arc::new(MemoryBackend::new().unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn failovers_in_memory_keep_the_shipped_log() {
+    fail_over_in_each_way(memory).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failovers_on_btrfs_keep_the_shipped_log_as_root() {
+    let disk = Disk::new(512);
+    let backend = |number: u8| Arc::new(disk.backend(&number.to_string())) as Arc<dyn Backend>;
+    fail_over_in_each_way(backend).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_continues_a_replicas_old_snapshot_until_the_next_one_supersedes_it() {
+    let (mut cluster, mut server) = started(memory).await;
+    let [master, current, behind] = &cluster.nodes;
+    let old = *current.guids().last().unwrap();
+    commit(&mut server, 100).await;
+    master.to(current).await.expect("is sent");
+    assert_eq!(current.shipments(old), 0);
+    commit(&mut server, 101).await;
+    assert_eq!(behind.guids().last(), Some(&old));
+    for replica in [1, 2] {
+        assert_eq!(found_in(&cluster.fail_over(replica, &[]).await), Some(101));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_uncovered_change_stops_the_log_until_a_snapshot_has_it() {
+    let (mut cluster, mut server) = started(memory).await;
+    commit(&mut server, 100).await;
+    put(&cluster.live, "pg_hba.conf", "reject");
+    commit(&mut server, 101).await;
+    commit(&mut server, 102).await;
+    assert!(!cluster.is_covered());
+    cluster.nodes[0].to(&cluster.nodes[1]).await.expect("is sent");
+    commit(&mut server, 103).await;
+    assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(103));
+    assert_eq!(found_in(&cluster.fail_over(2, &[]).await), Some(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_log_passes_either_fence() {
+    let (mut cluster, mut server) = started(memory).await;
+    commit(&mut server, 100).await;
+    cluster.nodes[1].fence.see(2);
+    commit(&mut server, 101).await;
+    cluster.nodes[0].fence.lose();
+    commit(&mut server, 102).await;
+    assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(100));
+    assert_eq!(found_in(&cluster.fail_over(2, &[]).await), Some(101));
+}
