@@ -1,5 +1,8 @@
 //! Lets operations fail when a test asks for it.
 
+use std::task::Waker;
+
+use flocker_base::VolumeId;
 use flocker_base::sync::locked;
 
 use super::MemoryBackend;
