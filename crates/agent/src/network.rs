@@ -17,6 +17,7 @@ pub mod peers;
 mod primaries;
 pub(crate) mod probes;
 pub mod range;
+mod splicing;
 pub mod trust;
 mod vxlan;
 
@@ -37,6 +38,7 @@ pub async fn start(supervisor: &Supervisor, cx: &Arc<Context>, is_alone: bool) {
     spawn(supervisor, cx, "tunnel", peers::send_packets);
     spawn(supervisor, cx, "VXLAN", vxlan::run);
     spawn(supervisor, cx, "container connections", connections::run);
+    spawn(supervisor, cx, "spliced sessions", splicing::run);
     spawn(supervisor, cx, "datagrams for old nodes", old_nodes::run);
 }
 

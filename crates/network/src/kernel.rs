@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+pub(crate) mod bpf;
 pub mod conntrack;
 pub(crate) mod frames;
 mod isolation;
@@ -12,6 +13,7 @@ pub(crate) mod links;
 mod namespace;
 pub mod netlink;
 pub mod queue;
+pub(crate) mod repair;
 mod route_monitor;
 pub mod sockets;
 pub(crate) mod tun;

@@ -27,6 +27,7 @@ pub mod router;
 pub mod rules;
 pub mod runtime_file;
 pub mod source_routes;
+pub mod splice;
 pub mod trusted;
 pub mod tunnel;
 

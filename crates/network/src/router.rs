@@ -175,7 +175,7 @@ fn bridge_port(node: &mut Links, inside: &mut Links) -> io::Result<(Link, Link)>
     Ok((own, port))
 }
 
-fn forwarding_namespace() -> io::Result<Namespace> {
+pub(crate) fn forwarding_namespace() -> io::Result<Namespace> {
     let namespace = Namespace::create()?;
     for scope in ["all", "default"] {
         CLEARED
@@ -391,7 +391,7 @@ impl Router {
     }
 }
 
-fn transparent(namespace: &Namespace, kind: Type) -> io::Result<Socket> {
+pub(crate) fn transparent(namespace: &Namespace, kind: Type) -> io::Result<Socket> {
     let socket = namespace.enter(|| Socket::new(Domain::IPV4, kind.nonblocking(), None))?;
     socket.set_ip_transparent_v4(true).map(|()| socket)
 }

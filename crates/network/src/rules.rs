@@ -15,6 +15,9 @@ pub(crate) const PROXY_PORT: u16 = 61_900;
 pub(crate) const OUTGOING_QUEUE: u8 = 1;
 /// Keeps a packet in the tunnel.
 pub(crate) const OVERSIZE_MARK: u32 = 4;
+/// Sends a packet of a [spliced](crate::splice) connection to its queue.
+pub(crate) const HELD_MARK: i32 = 5;
+pub(crate) const HELD_QUEUE: u8 = 2;
 /// The flows that each container may add while the router's table is more than half full.
 const MAX_FLOWS_WHEN_CROWDED: u32 = 2048;
 
@@ -22,6 +25,7 @@ const MAX_FLOWS_WHEN_CROWDED: u32 = 2048;
 ///
 /// Proxied connections are not tracked. A packet that comes from another node and would leave for one has no
 /// container; a SYN is dropped, because its repetition may find one. Only routers connect to a router's own address.
+/// A socket with mark 3 stands by for a spliced connection, and all but a reset for it is refused.
 /// A connection from Docker's bridge is refused unless the chain `policy` accepts it.
 const FIXED: [(&str, &str); 4] = [
     (
@@ -34,6 +38,7 @@ const FIXED: [(&str, &str); 4] = [
 -A from-peer -s 248.0.0.0/6 -d 248.0.0.0/6 -j CT --notrack
 -A from-peer -j senders
 -A PREROUTING -i tunnel -s 248.0.0.0/6 -d 248.0.0.0/6 -j CT --notrack
+-A PREROUTING -m mark --mark 5 -j NFQUEUE --queue-num 2
 -A PREROUTING -i c+ -p tcp --syn -g verdict
 -A PREROUTING -i c+ -m socket --transparent -j local
 -A verdict -m mark --mark 1 -j local
@@ -86,6 +91,7 @@ const FIXED: [(&str, &str); 4] = [
 -A FORWARD -j refuse
 -A INPUT -i uplink -j refuse
 -A INPUT -m mark --mark 3 -j refuse
+-A INPUT -i c+ -p tcp ! --tcp-flags RST RST -m socket --transparent --restore-skmark -m mark --mark 3 -j refuse
 -A INPUT -d 248.0.0.0/6 -p tcp --syn -j routers
 -A INPUT -i vx+ ! -d 248.0.0.0/6 -j DROP
 -A routers -i vx+ -s 248.0.0.0/6 -j ACCEPT

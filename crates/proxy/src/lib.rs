@@ -40,6 +40,7 @@
 //!   nothing of it was sent; a peer's goes to an instance on this node or back to the peer.
 //! - An idle connection is reused only for the very place (address and epoch) it was made for.
 //! - A database session is resumed only at an idle point, and only on data with the same [`History`].
+//! - The kernel carries a session only while it has no order to carry out, and its follower learns of every byte.
 //! - A drain that is refused has ended no database session.
 //! - The node that has the client applies the access rules of an [`HttpRoute`] to each request, before the gate.
 //! - This crate knows nothing of gossip or leases: it believes the [`RouteTable`] it is given.
@@ -87,6 +88,7 @@ cfg_if::cfg_if! {
         pub use upstream::dial::Dial;
         pub use upstream::loading::LoadingWatch;
         pub use upstream::source::{Admission, BackendNetwork};
+        pub use upstream::splice::{Diversion, Diverting, End, Splice};
     }
 }
 

@@ -345,6 +345,12 @@ impl Proxy {
         self.shared.service_or_other(service).map_or(0, |it| it.sessions.lost.load(Relaxed))
     }
 
+    /// How often the kernel has begun to carry one of the service's database sessions.
+    #[must_use]
+    pub fn sessions_spliced(&self, service: ServiceId) -> usize {
+        self.shared.service_or_other(service).map_or(0, |it| it.sessions.spliced.load(Relaxed))
+    }
+
     /// Waits until the service's requests, transactions and file transfers have ended, and then for those that began
     /// meanwhile. Only repetitions of long polls are held, until the result is dropped. Cancel safe.
     ///

@@ -7,3 +7,4 @@ pub(crate) mod pool;
 pub(crate) mod replay;
 pub(crate) mod request_body;
 pub(crate) mod source;
+pub(crate) mod splice;

@@ -115,6 +115,7 @@ struct Figures {
     in_flight: Vec<Labelled<u64>>,
     carried: Vec<Labelled<u64>>,
     lost: Vec<Labelled<u64>>,
+    spliced: Vec<Labelled<u64>>,
     /// All that were ended, and those that were cut.
     ended: Vec<Labelled<[u64; 2]>>,
     lags: Vec<Labelled<f64>>,
@@ -132,12 +133,14 @@ impl Figures {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let (mut held, mut in_flight, mut carried) = (Vec::new(), Vec::new(), Vec::new());
         let (mut lost, mut ended) = (Vec::new(), Vec::new());
+        let mut spliced = Vec::new();
         for service in view.services().map(|it| &it.spec) {
             let (stats, name) =
                 (cx.proxy.stats(service.id), vec![("service", service.name.to_string())]);
             held.push((name.clone(), count(stats.held)));
             carried.push((name.clone(), count(cx.proxy.sessions_carried(service.id))));
             lost.push((name.clone(), count(cx.proxy.sessions_lost(service.id))));
+            spliced.push((name.clone(), count(cx.proxy.sessions_spliced(service.id))));
             ended.push((name.clone(), cx.proxy.connections_ended(service.id).map(count)));
             in_flight.push((name, count(stats.in_flight + stats.tunnels)));
         }
@@ -160,6 +163,7 @@ impl Figures {
             in_flight,
             carried,
             lost,
+            spliced,
             ended,
             lags,
             leases: count(led.len()),
@@ -192,6 +196,9 @@ impl Collector for Figures {
         let lost = self.lost.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
         let help = "Database sessions of this node's clients that were kept open and had to be closed later";
         family(&mut encoder, "flocker_sessions_lost", help, lost)?;
+        let spliced = self.spliced.iter().map(|(names, count)| (names, ConstCounter::new(*count)));
+        let help = "Times that the kernel has begun to carry a database session";
+        family(&mut encoder, "flocker_sessions_spliced", help, spliced)?;
         for (at, name, help) in [
             (
                 0,

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use flocker_base::sync::locked;
@@ -17,6 +17,7 @@ use flocker_gossip::map::{Map, MapView};
 use flocker_network::kernel::{self, Namespace, sockets};
 use flocker_network::neighbours::{Plan, Survey};
 use flocker_network::router::Router;
+use flocker_network::splice::Splicer;
 use flocker_network::trusted::Mac;
 use flocker_network::{Directory, Endpoint, Range, Service, runtime_file};
 use flocker_records::annotations::NETWORK_RANGE;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 mod attachment;
+mod splice;
 
 use super::runs::one_off::is_one_off;
 use crate::node::state_dir::StateDir;
@@ -139,6 +141,8 @@ pub struct NetworkState {
     problems: Mutex<BTreeMap<&'static str, Option<String>>>,
     /// It is opened for the first container.
     pub router: watch::Sender<Option<Arc<Router>>>,
+    /// Absent if the kernel cannot carry sessions.
+    pub(crate) splicer: OnceLock<Arc<Splicer>>,
     pub directory: watch::Sender<Arc<Directory>>,
     pub report: watch::Sender<Report>,
     /// Each peer's newest report, with the number of the stream that brought it.
@@ -168,6 +172,7 @@ impl NetworkState {
             survey: Mutex::default(),
             problems: Mutex::default(),
             router: watch::Sender::default(),
+            splicer: OnceLock::new(),
             directory: watch::Sender::default(),
             report: watch::Sender::default(),
             peers: watch::Sender::default(),

@@ -63,6 +63,10 @@ impl Namespace {
         NODE.get().map_or_else(|| Self::open(CURRENT).map(|it| NODE.get_or_init(|| it)), Ok)
     }
 
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        self.0.try_clone().map(Self)
+    }
+
     pub(crate) fn is_node(&self) -> io::Result<bool> {
         Ok(self.id() == Self::node()?.id())
     }

@@ -1,4 +1,4 @@
-//! The netfilter queues in which the first packets of connections wait for a verdict.
+//! The netfilter queues in which packets wait for a verdict.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -18,6 +18,9 @@ const MSG_CONFIG: u16 = MSG_PACKET | 2;
 const CFG_CMD: u16 = 1;
 const CFG_PARAMS: u16 = 2;
 const CFG_QUEUE_MAXLEN: u16 = 3;
+const CFG_MASK: u16 = 4;
+const CFG_FLAGS: u16 = 5;
+const CFG_F_GSO: u32 = 4;
 const PACKET_HDR: u16 = 1;
 const VERDICT_HDR: u16 = 2;
 const MARK: u16 = 3;
@@ -54,7 +57,14 @@ impl Queue {
         Ok(Self { incoming: super::readable(socket.0.try_clone()?)?, socket, header })
     }
 
-    /// The id, source and destination of the next SYN. Cancel safe.
+    /// Keeps a burst of segments as one packet.
+    pub(crate) fn with_bursts(mut self) -> io::Result<Self> {
+        let [mask, flags] = [CFG_MASK, CFG_FLAGS].map(|it| attribute(it, &CFG_F_GSO.to_be_bytes()));
+        self.socket.request(MSG_CONFIG, ACK, &[self.header.to_vec(), mask, flags].concat())?;
+        Ok(self)
+    }
+
+    /// The id, source and destination of the next TCP segment. Cancel safe.
     ///
     /// # Errors
     /// The kernel's.
@@ -94,6 +104,11 @@ impl Queue {
         self.decide(id, action, attribute(MARK, &mark.to_be_bytes()));
     }
 
+    /// Sends the packet through the rules again without its mark.
+    pub(crate) fn repeat(&self, id: u32) {
+        self.decide(id, NF_REPEAT, attribute(MARK, &[0; 4]));
+    }
+
     /// Lets the packet go on unchanged.
     pub fn accept(&self, id: u32) {
         self.decide(id, NF_ACCEPT, Vec::new());
@@ -101,7 +116,7 @@ impl Queue {
 
     fn decide(&self, id: u32, action: u32, mark: Vec<u8>) {
         let action = attribute(VERDICT_HDR, &[action.to_be_bytes(), id.to_be_bytes()].concat());
-        // If this fails, the client repeats its SYN.
+        // If this fails, the sender repeats its packet.
         drop(self.socket.send(MSG_VERDICT, 0, &[self.header.to_vec(), action, mark].concat()));
     }
 }

@@ -30,6 +30,7 @@ use crate::tcp;
 use crate::tunnel::Kind;
 use crate::tunnel::drain::tracker::is_mysql_greeting;
 
+mod backlog;
 mod carry;
 mod driver;
 mod follow_ups;
@@ -41,6 +42,7 @@ mod probe;
 mod progress;
 mod redis;
 mod relay;
+mod splicing;
 
 /// The most state that is kept for a suspended session.
 const MAX_STATE_BYTES: usize = 1024 * 1024;

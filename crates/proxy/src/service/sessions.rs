@@ -26,6 +26,8 @@ pub(crate) struct Sessions {
     pub(crate) last_suspended: AtomicUsize,
     /// How many suspended sessions of this node's clients could not be resumed.
     pub(crate) lost: AtomicUsize,
+    /// How often a session was handed to the kernel.
+    pub(crate) spliced: AtomicUsize,
     /// For each resumed session, by the key that its client knows.
     aliases: Mutex<HashMap<Vec<u8>, Arc<Aliased>>>,
     /// The round of the last inspection, and its findings by a hash of the account.
@@ -73,6 +75,10 @@ impl Sessions {
     /// The resumed session whose client knows this key.
     pub(crate) fn resolve(&self, shown: &[u8]) -> Option<Arc<Aliased>> {
         locked(&self.aliases).get(shown).cloned()
+    }
+
+    pub(crate) fn has_aliases(&self) -> bool {
+        !locked(&self.aliases).is_empty()
     }
 
     pub(crate) fn alias(self: &Arc<Self>, shown: Vec<u8>, current: Vec<u8>) -> Alias {

@@ -276,6 +276,15 @@ impl UpstreamIo {
         }
     }
 
+    /// The socket, if it leads to a local instance and its bytes pass unchanged.
+    pub(crate) fn local_socket(&mut self) -> Option<&mut TcpStream> {
+        match self {
+            Self::Backend(stream) => Some(stream),
+            Self::Watched(stream) => stream.unwatched_socket(),
+            Self::Peer(_) => None,
+        }
+    }
+
     /// Breaks off, so that what was said before is not taken for all.
     pub(crate) fn abort(&mut self) {
         if let Self::Peer(stream) = self {

@@ -8,6 +8,8 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
+use super::splice::Diverting;
+
 /// The network of a node's containers.
 pub trait BackendNetwork: Send + Sync {
     /// A non-blocking socket for an instance, and the address to connect it to. The instance is to see
@@ -21,6 +23,11 @@ pub trait BackendNetwork: Send + Sync {
 
     /// Whether every node accepts a client's address with a UDP flow.
     fn forwards_udp_clients(&self) -> bool;
+
+    /// Prepares to splice a client's socket and its server's. `None` if the kernel cannot carry what they do.
+    fn divert(&self, _sockets: [&TcpStream; 2]) -> Option<Diverting> {
+        None
+    }
 }
 
 /// Learns of each connection to a local instance before anything is sent on it.

@@ -6,6 +6,7 @@ mod mariadb;
 mod mysql;
 mod postgres;
 mod redis;
+mod spliced;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flocker_base::{Protocol, ServiceId, VolumeId};
+use flocker_network::splice::lab::Lab;
 use flocker_proxy::{Callers, Drained, Obstacle, Place, Proxy, ProxyConfig, SessionPolicy};
 use futures_util::future::BoxFuture;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -83,6 +85,8 @@ struct Cluster {
     epoch: u64,
     directory: TempDir,
     mesh: Mesh,
+    /// If there is one, the server runs in its container.
+    lab: Option<Arc<Lab>>,
 }
 
 impl Cluster {
@@ -91,6 +95,14 @@ impl Cluster {
     }
 
     async fn with_policy(recipe: &'static Recipe, policy: Arc<dyn SessionPolicy>) -> Self {
+        Self::in_lab(recipe, policy, None).await
+    }
+
+    async fn in_lab(
+        recipe: &'static Recipe,
+        policy: Arc<dyn SessionPolicy>,
+        lab: Option<Arc<Lab>>,
+    ) -> Self {
         // A failing test shows why each session ended.
         let log =
             tracing_subscriber::fmt().with_env_filter("flocker_proxy::protocol::session=debug");
@@ -102,6 +114,7 @@ impl Cluster {
         let [.., high, low] = std::process::id().to_be_bytes();
         let listener = TcpListener::bind(SocketAddr::from(([127, 26, high, low | 1], 0))).await;
         let address = listener.expect("bind").local_addr().expect("an address");
+        let address = if lab.is_some() { (Lab::ADDRESSES[1], 5432).into() } else { address };
         let (mut nodes, mut links, mut ports) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=3 {
             // A real server on busy cores may need all the time that it gets in production.
@@ -109,13 +122,14 @@ impl Cluster {
             node.proxy.set_session_policy(Arc::clone(&policy));
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
             links.push(listener.local_addr().expect("an address").port());
-            mesh.spawn(serve_links(node.clone(), listener, mesh.shutdown.clone()));
+            let (served, shutdown) = (node.clone(), mesh.shutdown.clone());
+            mesh.spawn(async move { serve_links(served, &listener, shutdown).await });
             ports.push(node.open_port(&mesh).await.port());
             nodes.push(node);
         }
         let (ports, server, master, epoch) = ([links, ports].concat(), None, 0, 1);
         let mut cluster =
-            Self { recipe, nodes, ports, address, server, master, epoch, directory, mesh };
+            Self { recipe, nodes, ports, address, server, master, epoch, directory, mesh, lab };
         let initialized = cluster.script(recipe.initialize).output().await.expect("sh");
         assert!(initialized.status.success(), "{initialized:?}");
         cluster.serve().await;
@@ -123,13 +137,16 @@ impl Cluster {
     }
 
     fn script(&self, script: &str) -> Command {
-        let mut command = Command::new("sh");
+        let mut command = Command::new(if self.lab.is_some() { "nsenter" } else { "sh" });
+        if let Some(lab) = &self.lab {
+            command.arg(format!("--net={}", lab.namespaces[1].path().display()));
+            command.args([format!("--setuid={NOBODY}"), format!("--setgid={NOBODY}")]).arg("sh");
+        } else if geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
         command.args(["-ec", script]).current_dir(&self.directory).kill_on_drop(true);
         command.env("HOST", self.address.ip().to_string());
         command.env("PORT", self.address.port().to_string());
-        if geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY);
-        }
         command
     }
 
@@ -137,8 +154,12 @@ impl Cluster {
     async fn serve(&mut self) {
         let script = format!("{} >>log 2>&1", self.recipe.serve);
         self.server = Some(self.script(&script).spawn().expect("sh"));
+        let connect = async || match &self.lab {
+            Some(lab) => lab.namespaces[1].connect(self.address).await,
+            None => TcpStream::connect(self.address).await,
+        };
         let listening = async {
-            while TcpStream::connect(self.address).await.is_err() {
+            while connect().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
@@ -306,7 +327,7 @@ impl Cluster {
 
 async fn serve_links(
     node: Node,
-    listener: TcpListener,
+    listener: &TcpListener,
     shutdown: tokio_util::sync::CancellationToken,
 ) {
     let mut open = tokio::task::JoinSet::new();

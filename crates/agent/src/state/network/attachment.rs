@@ -12,11 +12,12 @@ use flocker_engine::docker::attachment::{ContainerNetwork, Joined, Reservation};
 use flocker_engine::{Launch, OneOf, ProcessGroup};
 use flocker_gossip::model::NetworkMode;
 use flocker_network::Endpoint;
-use flocker_proxy::BackendNetwork;
+use flocker_proxy::{BackendNetwork, Diverting};
 use flocker_records::isolation;
 use flocker_records::view::networks_of;
+use tokio::net::TcpStream;
 
-use super::{Container, DIRECTORY_FILE, NetworkState, Stage};
+use super::{Container, DIRECTORY_FILE, NetworkState, Stage, splice};
 use crate::state::runs::one_off::{belongs_to, is_one_off};
 
 #[async_trait]
@@ -137,5 +138,17 @@ impl BackendNetwork for NetworkState {
 
     fn forwards_udp_clients(&self) -> bool {
         !self.has_old_nodes.load(Ordering::Relaxed)
+    }
+
+    /// A sandbox has a TCP stack of its own, behind an adapter that tracks its connections. It stays in the proxy.
+    fn divert(&self, sockets: [&TcpStream; 2]) -> Option<Diverting> {
+        let [client, server] = sockets.map(|socket| {
+            let address = socket.peer_addr().ok()?.ip();
+            let local = self.local();
+            let mut active = local.containers.iter().filter(|it| it.stage == Stage::Active);
+            let joined = active.find(|it| it.endpoint.address == address)?.joined.as_ref()?;
+            (!joined.is_sandboxed).then(|| joined.interface.clone())
+        });
+        Some(splice::divert(self.splicer.get()?, sockets, [&client?, &server?]))
     }
 }

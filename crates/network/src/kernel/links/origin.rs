@@ -3,11 +3,11 @@
 //! with the index of the interface on which the node received it, which is 0 for the node's own frames.
 
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
-
-use nix::libc;
+use std::os::fd::AsRawFd as _;
 
 use super::{Links, number};
+use crate::kernel::bpf::assembler::Instruction;
+use crate::kernel::bpf::load_filter;
 use crate::kernel::netlink::{CREATE_OR_REPLACE, attribute};
 
 /// The source of the node's own frames, once they have passed the filter.
@@ -25,13 +25,6 @@ const CLSACT_PARENT: u32 = 0xffff_fff1;
 const EGRESS: u32 = 0xffff_fff3;
 /// Priority 1, and `ETH_P_ALL` in network byte order.
 const FIRST_FOR_ALL_PROTOCOLS: u32 = 0x1_0300;
-const BPF_PROG_LOAD: libc::c_long = 5;
-const BPF_PROG_TYPE_SCHED_CLS: u32 = 3;
-
-/// `struct bpf_insn` on a little-endian machine: the operation, the source and destination registers in four bits
-/// each, the offset, and the constant.
-#[repr(C)]
-struct Instruction(u8, u8, i16, i32);
 
 /// The kernel forgets the interface when it fragments a forwarded IPv6 packet again. So an IPv6 packet counts as the
 /// node's only if TCP, UDP or ICMP follows its first header.
@@ -59,33 +52,10 @@ static PROGRAM: [Instruction; 21] = [
     Instruction(0x95, 0x00, 0, 0),      // return r0
 ];
 
-/// The start of `union bpf_attr`: the program's type, its length, and the addresses of it and of its licence.
-#[repr(C)]
-struct Load(u32, u32, u64, u64);
-
-#[expect(unsafe_code, reason = "neither rustix nor nix has bpf(2)")]
-fn load() -> io::Result<OwnedFd> {
-    let request = Load(
-        BPF_PROG_TYPE_SCHED_CLS,
-        u32::try_from(PROGRAM.len()).map_err(io::Error::other)?,
-        PROGRAM.as_ptr().expose_provenance() as u64,
-        c"".as_ptr().expose_provenance() as u64,
-    );
-    // SAFETY: the kernel only reads the request, and the static data that it points to.
-    let result = unsafe {
-        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const request, size_of::<Load>())
-    };
-    match RawFd::try_from(result) {
-        // SAFETY: the descriptor is new, so nothing else owns it.
-        Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
 impl Links {
     /// Installs or replaces the filter for the frames that leave by this interface.
     pub(crate) fn label_origins(&mut self, index: u32) -> io::Result<()> {
-        let program = load()?;
+        let program = load_filter(&PROGRAM)?;
         // `struct tcmsg`.
         let header = |handle: u32, parent: u32, info: u32| {
             [0, index, handle, parent, info].map(u32::to_ne_bytes).concat()

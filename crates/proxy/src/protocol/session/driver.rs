@@ -15,6 +15,7 @@ use super::carry::Departure;
 use super::probe::Probing;
 use super::progress::Progress;
 use super::relay::{Event, Mode, Phase, Relay};
+use super::splicing::Splicing;
 use super::{Connection, Resume, Saved, history_of, is_obstacle, obstacle, retry_pause};
 use crate::http::connection::serve_one;
 use crate::io::rewind::Rewind;
@@ -168,6 +169,7 @@ impl Connection<'_> {
         relay: &mut Relay,
     ) -> io::Result<Exit> {
         let mut state = Attachment::default();
+        let mut splicing = Splicing::new(relay);
         loop {
             self.take_order(server, session, relay, &mut state);
             if state.progress.is_dismissed() {
@@ -184,6 +186,20 @@ impl Connection<'_> {
                 return Ok(Exit::Closed);
             }
             state.report(server, session, relay);
+            let may_splice = mode == Mode::Open && state.probing.is_none();
+            if splicing.is_spliced() {
+                if !may_splice || !splicing.follow(server, session.follower(), relay).await {
+                    splicing.take_back(&mut self.client, server, session.follower(), relay)?;
+                }
+                if relay.is_lost() {
+                    return Ok(Exit::Unfollowed);
+                }
+                continue;
+            }
+            if !may_splice {
+                splicing.give_up();
+            }
+            relay.offer_requests(splicing.is_diverted());
             let event = tokio::select! {
                 biased;
                 event = relay.run(&mut self.client, server, session.follower(), mode) => event?,
@@ -191,6 +207,7 @@ impl Connection<'_> {
                     (state.progress.finding, state.probing) = (finding, None);
                     continue;
                 }
+                () = splicing.advance() => continue,
             };
             match event {
                 Event::Unfollowed => return Ok(Exit::Unfollowed),
@@ -202,7 +219,9 @@ impl Connection<'_> {
                 // Not earlier: it may open a secret, and many sessions are over by now.
                 Event::Report => {
                     _ = state.login_obstacle.get_or_insert_with(|| session.login_obstacle());
+                    splicing.consider(self, server, session.follower(), relay);
                 }
+                Event::Request => splicing.offer(self, server, session.follower())?,
                 Event::AwaitServer if session.is_rerouted() => return Ok(Exit::Rerouted),
                 Event::AwaitServer if session.poll().is_some() => return Ok(Exit::Poll),
                 Event::AwaitServer => {
@@ -301,7 +320,7 @@ impl Connection<'_> {
 
     async fn unfollow(self, mut server: Backend, session: &mut dyn Resume, relay: &Relay) {
         let (activity, follower) = (&server.slot.activity, session.follower());
-        let has_left = relay.has_client_closed() || follower.is_logout(&self.client.read);
+        let has_left = relay.has_client_quit(follower) || follower.is_logout(&self.client.read);
         activity.describe(&[]);
         activity.set(ConnectionStatus::default());
         activity.set_answer(if has_left { Answer::QUIT } else { Answer::default() });

@@ -12,10 +12,12 @@ use bytes::Buf as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
 
+use super::backlog::Backlog;
 use crate::io::lazy_poll::LazyPoll;
 use crate::io::read_buffer;
 use crate::protocol::{Backend, ClientIo, Side};
 use crate::tunnel::drain::{FIRST_QUESTION, UNANSWERED};
+use crate::upstream::splice::End;
 
 /// So much is read behind a blocked command, to notice if the client leaves.
 const MAX_READ_AHEAD: usize = 64 * 1024;
@@ -37,6 +39,11 @@ pub(super) trait Follower: Send {
     fn server(&mut self, bytes: &[u8]) -> Step;
 
     fn phase(&self) -> Phase;
+
+    /// Whether it would change and refuse nothing, so that it may see the bytes after their delivery.
+    fn is_transparent(&self) -> bool {
+        false
+    }
 
     /// Whether the response is an endless stream, which cannot pause.
     fn is_stream(&self) -> bool {
@@ -138,6 +145,8 @@ pub(super) enum Event {
     /// It has been silent for long, and is not idle for this reason.
     Stuck(&'static str),
     AwaitServer,
+    /// The client's buffer has the request that [`Relay::offer_requests`] has asked for, and nothing else is under way.
+    Request,
     /// The session's status may have changed.
     Report,
     /// Also when a side has hung up. What was read and not passed on is still in its buffer.
@@ -172,6 +181,10 @@ pub(super) struct Relay {
     is_coordinated: bool,
     /// Why the follower has refused a request. The replies to earlier ones still pass.
     refusal: Option<&'static str>,
+    backlog: Backlog,
+    is_offering: bool,
+    /// How many requests had been sent at the last [`Event::Request`].
+    offered_at: u64,
 }
 
 impl Flow {
@@ -246,6 +259,9 @@ impl Relay {
             busy_since: None,
             is_coordinated: false,
             refusal: None,
+            backlog: Backlog::default(),
+            is_offering: false,
+            offered_at: 0,
         }
     }
 
@@ -264,12 +280,46 @@ impl Relay {
         self.requests.writes
     }
 
-    pub(super) fn is_quiet(&self) -> bool {
-        self.last_active.elapsed() >= QUIET
+    pub(super) fn silence(&self) -> Duration {
+        self.last_active.elapsed()
     }
 
-    pub(super) const fn has_client_closed(&self) -> bool {
-        self.requests.has_ended
+    pub(super) fn is_quiet(&self) -> bool {
+        self.silence() >= QUIET
+    }
+
+    /// Whether the client has closed its side, or has logged out while the session was spliced.
+    pub(super) fn has_client_quit(&self, follower: &dyn Follower) -> bool {
+        self.requests.has_ended || follower.is_logout(&self.backlog.requests)
+    }
+
+    /// Says whether to stop once at each request.
+    pub(super) const fn offer_requests(&mut self, is_offering: bool) {
+        self.is_offering = is_offering;
+    }
+
+    /// Shows the follower what the kernel has carried.
+    pub(super) fn catch_up(&mut self, follower: &mut dyn Follower, carried: Vec<(End, Vec<u8>)>) {
+        let now = Instant::now();
+        for (from, bytes) in carried {
+            self.requests.writes += u64::from(from == End::Client);
+            self.backlog.add(follower, from, &bytes);
+            self.note_traffic(follower, now);
+        }
+    }
+
+    /// Whether the follower could not catch up.
+    pub(super) const fn is_lost(&self) -> bool {
+        self.backlog.is_lost
+    }
+
+    fn note_traffic(&mut self, follower: &dyn Follower, now: Instant) {
+        self.last_active = now;
+        self.busy_since = follower.is_busy().then_some(self.busy_since.unwrap_or(now));
+    }
+
+    const fn has_offer(&self) -> bool {
+        self.is_offering && self.offered_at != self.requests.writes
     }
 
     /// Whether the server has closed its connection, and the client has all that it sent. It is true only once.
@@ -279,6 +329,7 @@ impl Relay {
 
     fn phase(&self, follower: &dyn Follower) -> Phase {
         match follower.phase() {
+            _ if !self.backlog.is_clear() => Phase::Busy,
             Phase::Idle if !self.is_coordinated && follower.is_blocked() => {
                 Phase::Unless(UNANSWERED, "it is waiting in a blocking command")
             }
@@ -346,9 +397,12 @@ impl Relay {
         follower: &mut dyn Follower,
         mode: Mode,
     ) -> Poll<io::Result<Step>> {
+        let has_offer = self.has_offer();
         let follow = |bytes: &[u8]| {
             let step = match (self.refusal, mode) {
                 (Some(reason), _) => Step::End(reason),
+                _ if !self.backlog.is_clear() => self.backlog.pass(follower, End::Client, bytes),
+                (_, Mode::Open) if has_offer => Step::Hold,
                 (_, Mode::Open | Mode::Pausing) => follower.client(bytes, mode == Mode::Pausing),
                 (_, Mode::Paused | Mode::Settling) => Step::Hold,
             };
@@ -390,15 +444,16 @@ impl Relay {
             }
             let (server, mut has_heard) = (&mut backend.side, false);
             let reply = self.replies.poll(cx, server, &mut client.io, |bytes| {
-                let step = follower.server(bytes);
+                let step = match self.backlog.is_clear() {
+                    true => follower.server(bytes),
+                    false => self.backlog.pass(follower, End::Server, bytes),
+                };
                 has_heard |= matches!(step, Step::Pass(_) | Step::Replace(..));
                 step
             })?;
             let has_replied = std::mem::take(&mut self.replies.has_moved) || has_heard;
             if std::mem::take(&mut self.requests.has_moved) || has_replied {
-                self.last_active = Instant::now();
-                let since = self.busy_since.unwrap_or(self.last_active);
-                self.busy_since = follower.is_busy().then_some(since);
+                self.note_traffic(follower, Instant::now());
             }
             let is_flushed = self.requests.is_flushed() && self.replies.is_flushed();
             let is_at_rest = is_flushed && server.read.is_empty();
@@ -418,6 +473,13 @@ impl Relay {
                 }
                 // The reply may have opened a transaction, which needs the held request.
                 (Poll::Ready(_), _) if has_replied => continue,
+                (Poll::Ready(Step::Hold), _) if mode == Mode::Open && self.has_offer() => {
+                    self.offered_at = self.requests.writes;
+                    if !is_at_rest {
+                        continue;
+                    }
+                    Event::Request
+                }
                 (Poll::Ready(Step::AwaitServer), _) if is_idle() => Event::AwaitServer,
                 _ if mode == Mode::Pausing && !awaits_request() && is_idle() => Event::Idle,
                 _ if mode == Mode::Settling && is_at_rest && !follower.is_busy() => Event::Idle,

@@ -31,6 +31,11 @@ impl WatchedStream {
         self.socket.as_ref()
     }
 
+    /// The socket, if nothing is left to watch.
+    pub(crate) fn unwatched_socket(&mut self) -> Option<&mut TcpStream> {
+        self.socket.as_mut().filter(|_| self.target.is_none())
+    }
+
     /// Gives up the socket if nothing is left to watch, given the bytes that are written next.
     pub(crate) fn take_socket(&mut self, next: &[u8]) -> Option<TcpStream> {
         self.recognize(next);

@@ -15,7 +15,7 @@ pub(super) const POSTGRES: Recipe = Recipe {
         bin=${FLOCKER_POSTGRES_BIN:-$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)}
         ln -s "$bin" bin
         bin/initdb --no-sync --username=postgres --locale=C --encoding=UTF8 data
-        printf 'host all %s 127.0.0.0/8 %s\n' trusted trust hashed md5 clear password all scram-sha-256 >data/pg_hba.conf
+        printf 'host all %s all %s\n' trusted trust hashed md5 clear password all scram-sha-256 >data/pg_hba.conf
         bin/postgres --single -F -D data postgres <<'SQL'
 ALTER ROLE postgres PASSWORD 'secret'
 CREATE ROLE trusted LOGIN; CREATE ROLE clear LOGIN PASSWORD 'secret'; CREATE ROLE guest

@@ -374,6 +374,10 @@ impl Follower for MysqlFollower<'_> {
         }
     }
 
+    fn is_transparent(&self) -> bool {
+        !(self.is_resumed || self.is_statement_lost || self.is_select_lost) && self.ids.are_plain()
+    }
+
     fn begin_round(&mut self) {
         self.passed_in_pause = 0;
         self.follow_ups.renew();

@@ -22,6 +22,11 @@ pub(in crate::protocol) trait Ids: Sync {
         None
     }
 
+    /// Whether no id has to be translated or refused.
+    fn are_plain(&self) -> bool {
+        false
+    }
+
     /// The session leaves its server.
     fn suspend(&self) {}
 
@@ -57,6 +62,10 @@ impl Ids for ServerIds {
     fn renumber(&self, id: u32) {
         self.current.store(id, Relaxed);
         self.set_running(false);
+    }
+
+    fn are_plain(&self) -> bool {
+        !self.sessions.has_aliases()
     }
 
     fn suspend(&self) {

@@ -49,6 +49,8 @@ pub(super) struct PostgresFollower {
     pub(super) stale: StaleStatements,
     pub(super) cursor: Cursor,
     pub(super) is_resumed: bool,
+    /// Whether the node has made a request fail, whose error has to be translated.
+    has_guarded: bool,
     pub(super) follow_ups: FollowUps,
     sequence_readers: SequenceReaders,
 }
@@ -68,6 +70,7 @@ impl Default for PostgresFollower {
             stale: StaleStatements::new(),
             cursor: Cursor::None,
             is_resumed: false,
+            has_guarded: false,
             follow_ups: FollowUps::default(),
             sequence_readers: SequenceReaders::default(),
         }
@@ -120,6 +123,7 @@ impl PostgresFollower {
         let mut guard = Vec::new();
         if !self.stale.is_empty() {
             guard = stale::guard(&mut self.stale, kind, &head[5..]).map_err(Step::End)?;
+            self.has_guarded |= !guard.is_empty();
         }
         if is_statement {
             self.statement(head, seen == length);
@@ -207,6 +211,11 @@ impl Follower for PostgresFollower {
             return step;
         }
         self.pass(Speaker::Service, bytes)
+    }
+
+    fn is_transparent(&self) -> bool {
+        let reads_old_sequences = self.is_resumed && self.follow_ups.are_used;
+        self.stale.is_empty() && !self.has_guarded && !reads_old_sequences
     }
 
     fn begin_round(&mut self) {
