@@ -223,11 +223,14 @@ impl Mirror {
         let settled = wait_until_passed(signature.ctime)
             && writers::wait(&from)
             && page_cache::begin_writing(&from) != Some(false);
+        let metadata = |file: &Signature| (file.mtime, file.size, file.mode, file.uid, file.gid);
+        let is_renamed =
+            known.as_ref().is_some_and(|known| metadata(&known.signature) == metadata(&signature));
         let plan = match source.fingerprints {
             Some(fingerprints) => plan_by_fingerprints(fingerprints(&from)?, known),
             None => plan_by_writer(&from, path, &signature, known),
         };
-        let (written, hint) = entry::copy_file(&from, &signature, target, path, plan)?;
+        let (written, hint) = entry::copy_file(&from, &signature, target, path, plan, is_renamed)?;
         self.known.insert(path.to_vec(), Known { signature, settled, hint });
         Ok(written)
     }

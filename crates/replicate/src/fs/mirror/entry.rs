@@ -52,13 +52,14 @@ pub(super) fn finish_directory(source: &Root, target: &Root, seen: &Seen) -> io:
     copy_metadata(from, &seen.signature, target.folder(&seen.path)?)
 }
 
-/// Returns the number of bytes written, and a hint for the next copy.
+/// Returns the number of bytes written, and a hint for the next copy. A file that has only been renamed is not flushed.
 pub(super) fn copy_file(
     from: &File,
     signature: &Signature,
     target: &Target<'_>,
     path: &[u8],
     plan: Plan,
+    is_renamed: bool,
 ) -> io::Result<(u64, Hint)> {
     let path = &target.path_of(path);
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NONBLOCK | OFlags::NOATIME;
@@ -72,6 +73,7 @@ pub(super) fn copy_file(
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSPC | Errno::DQUOT)) => {
             return Err(error);
         }
+        Ok((_, outcome @ (0, _))) if is_renamed => Ok(outcome),
         copied => copied.and_then(|(to, outcome)| (target.flush)(to).map(|()| outcome)),
     };
     if flushed.is_err() {

@@ -117,7 +117,8 @@ fn a_commit_and_a_recycled_segment_cost_no_reading_of_the_whole_file() {
     assert!(bytes_read_during(|| pair.update()) < 2 * MIB);
     assert_same(&pair.source, &pair.target);
     fs::rename(pair.source.join(SEGMENT), pair.source.join("000000010000000000000009")).unwrap();
-    assert!(bytes_read_during(|| pair.update()) < PIECE_BYTES);
+    let update = || pair.try_update(|_| Err(io::Error::other("it was flushed"))).unwrap();
+    assert!(bytes_read_during(update) < PIECE_BYTES);
     assert_same(&pair.source, &pair.target);
 }
 
