@@ -1,8 +1,9 @@
 //! The scheduler's commands, event by event.
 
-use flocker_base::{Head, WallTime};
+use flocker_base::{Epoch, Head, WallTime};
 
 use super::*;
+use crate::model::Guid;
 
 mod early;
 
