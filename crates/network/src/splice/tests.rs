@@ -42,6 +42,10 @@ fn noise(seed: u64, length: u64) -> Vec<u8> {
     bytes
 }
 
+fn bytes_of(forwarded: Vec<(End, Vec<u8>)>) -> Vec<u8> {
+    forwarded.into_iter().map(|(_, bytes)| bytes).collect::<Vec<_>>().concat()
+}
+
 async fn in_lab(test: impl AsyncFnOnce(&Lab)) {
     let lab = Lab::new().await.unwrap();
     tokio::select! {
@@ -299,43 +303,56 @@ async fn a_forwarded_segment_that_was_lost_is_sent_again_as_root() {
 }
 
 #[tokio::test]
-async fn a_full_ring_or_a_full_window_gives_the_connection_back_as_root() {
-    for is_read in [true, false] {
-        in_lab(async |lab| {
-            let (Session { mut client, mut server, mut proxy }, splice) =
-                Session::spliced(lab).await;
-            let reply = noise(7, 3 * RING_BYTES as u64);
-            let is_back = Notify::new();
-            let relaying = async {
-                splice.interrupted().await;
-                let forwarded = splice.take_back(proxy.each_mut()).unwrap();
-                is_back.notify_one();
-                let [near, far] = &mut proxy;
-                let relayed = usize::try_from(tokio::io::copy(far, near).await.unwrap()).unwrap();
-                near.shutdown().await.unwrap();
-                let forwarded: Vec<u8> = forwarded.into_iter().flat_map(|it| it.1).collect();
-                assert!(!forwarded.is_empty() && forwarded == reply[..reply.len() - relayed]);
+async fn a_full_ring_gives_the_connection_back_as_root() {
+    in_lab(async |lab| {
+        let (Session { mut client, mut server, mut proxy }, splice) = Session::spliced(lab).await;
+        let mut sent = Vec::new();
+        // Each piece is received before the next is sent, so only the ring can stop one.
+        let held = loop {
+            let piece = noise(sent.len() as u64, 4000);
+            server.write_all(&piece).await.unwrap();
+            let mut received = [0; 4000];
+            tokio::select! {
+                biased;
+                () = splice.interrupted() => break piece,
+                read = client.read_exact(&mut received) => read.unwrap(),
             };
-            let sending = async {
-                // Small pieces stay in order, and so are all forwarded.
-                for piece in reply.chunks(16_000) {
-                    server.write_all(piece).await.unwrap();
-                    tokio::task::yield_now().await;
-                }
-                server.shutdown().await.unwrap();
-            };
-            let receiving = async {
-                if !is_read {
-                    is_back.notified().await;
-                }
-                let mut received = Vec::new();
-                client.read_to_end(&mut received).await.unwrap();
-                assert!(received == reply);
-            };
-            tokio::join!(relaying, sending, receiving);
-        })
-        .await;
-    }
+            sent.extend(received);
+        };
+        assert!((RING_BYTES * 9 / 10..RING_BYTES).contains(&sent.len()), "{}", sent.len());
+        let forwarded = bytes_of(splice.take_back(proxy.each_mut()).unwrap());
+        drop(server);
+        let [near, far] = &mut proxy;
+        let relayed = usize::try_from(tokio::io::copy(far, near).await.unwrap()).unwrap();
+        sent.extend(held);
+        assert!(forwarded == sent[..sent.len() - relayed]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_stops_its_server_and_loses_nothing_as_root() {
+    in_lab(async |lab| {
+        let (Session { mut client, mut server, mut proxy }, splice) = Session::spliced(lab).await;
+        let reply = noise(7, 2 * RING_BYTES as u64);
+        let sending = async {
+            server.write_all(&reply).await.unwrap();
+            server.shutdown().await.unwrap();
+        };
+        let receiving = async {
+            // The server's probe of the closed window is held.
+            splice.interrupted().await;
+            let forwarded = bytes_of(splice.take_back(proxy.each_mut()).unwrap());
+            let [near, far] = &mut proxy;
+            let mut received = vec![0; reply.len()];
+            let copied =
+                tokio::try_join!(tokio::io::copy(far, near), client.read_exact(&mut received));
+            let relayed = usize::try_from(copied.unwrap().0).unwrap();
+            assert!(received == reply && forwarded == reply[..reply.len() - relayed]);
+        };
+        tokio::join!(sending, receiving);
+    })
+    .await;
 }
 
 #[tokio::test]
