@@ -142,6 +142,7 @@ step_sessions() {
   export PATH="$newest/bin:$PATH"
   PGMAXPROTOCOLVERSION=3.2 run 'test(/^sessions::postgres::/)'
   export FLOCKER_POSTGRES_BIN="$newest/bin"
+  run 'test(/::shipping::postgres::/)'
   for version in 3.0 3.2; do PGMAXPROTOCOLVERSION="$version" run 'test(/^sessions::postgres::/)'; done
 }
 

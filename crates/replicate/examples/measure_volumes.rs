@@ -121,7 +121,7 @@ async fn measure(
         targets: vec![REPLICA],
         early: false,
         relays: BTreeMap::new(),
-        lag_limit: Duration::MAX,
+        max_deferral: Duration::MAX,
         quiesce: Arc::new(Still),
         hooks: Arc::new(NoHooks),
     };

@@ -205,8 +205,8 @@ pub struct Duty {
     pub interval: Duration,
     /// Whether a write may also cause a snapshot ahead of the interval.
     pub early: bool,
-    /// The most that a replica may lack. A shipped log stands in for snapshots for no longer than this.
-    pub lag_limit: Duration,
+    /// How long after a snapshot a shipped log may stand in for the next.
+    pub max_deferral: Duration,
     /// The replicas to send to.
     pub targets: Vec<StoreId>,
     /// Of those, the ones that are to get it from another one of them, which has it first.

@@ -167,7 +167,7 @@ impl Many {
             targets: vec![REPLICA],
             early: false,
             relays: BTreeMap::new(),
-            lag_limit: Duration::MAX,
+            max_deferral: Duration::MAX,
             quiesce: Arc::new(Still),
             hooks: Arc::new(NoHooks),
         };

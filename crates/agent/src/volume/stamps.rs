@@ -1,4 +1,5 @@
-//! Counters that tell an older pool from the present one, for volumes whose snapshots are far apart, such as a member's.
+//! Counters that tell an older pool from the present one, for volumes whose snapshots are far apart, such as a member's
+//! or a busy PostgreSQL's.
 //!
 //! Every few seconds each counter is raised in the storage's stamp, and then recorded outside the pool. A copy whose
 //! counter is lower than the recorded one has gone back in time. Its counter then stays as it is, so the loss lasts.
@@ -35,7 +36,8 @@ pub(super) fn advance(cx: &Context) -> Result<(), BackendError> {
         let epoch = cx.volumes.promoted.epoch(volume)?;
         let expected = presence.counter(volume, epoch);
         let is_rare =
-            view.volume(&volume).is_some_and(|own| own.policy.snapshot_interval > SHORT_INTERVAL);
+            view.volume(&volume).is_some_and(|own| own.policy.snapshot_interval > SHORT_INTERVAL)
+                || cx.replicator.defers_snapshots(volume);
         (expected > 0 || is_rare).then_some((volume, epoch, expected))
     });
     let mut writable = Vec::from_iter(writable);

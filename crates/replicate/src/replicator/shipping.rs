@@ -112,6 +112,12 @@ impl Terms {
 }
 
 impl Replicator {
+    /// Whether a shipped log stands in for the volume's snapshots now, so that they are further apart than its interval.
+    #[must_use]
+    pub fn defers_snapshots(&self, volume: VolumeId) -> bool {
+        self.inner.cover(volume).until > self.inner.clock.boot()
+    }
+
     /// Prepares a failover: fetches the shipped log that these replicas have beyond this node's. Returns when the last
     /// of the log was read that a promotion will add to the newest snapshot, if it will add any.
     ///
@@ -150,10 +156,11 @@ impl Replicator {
 
 impl Inner {
     /// What a volume's shipped log does for it now.
-    pub(super) fn cover(&self, volume: VolumeId) -> Cover {
+    fn cover(&self, volume: VolumeId) -> Cover {
         let duty = self.duties.borrow().get(&volume).filter(|duty| duty.early).cloned();
         let cover = duty.and_then(|duty| {
-            self.shipping.with_ledger(volume, |ledger| ledger.cover(&duty.targets, duty.lag_limit))
+            self.shipping
+                .with_ledger(volume, |ledger| ledger.cover(&duty.targets, duty.max_deferral))
         });
         cover.flatten().unwrap_or_default()
     }

@@ -266,7 +266,7 @@ impl Node {
             targets: targets.iter().map(|node| node.id).collect(),
             early: false,
             relays: BTreeMap::new(),
-            lag_limit: Duration::MAX,
+            max_deferral: Duration::MAX,
             quiesce: Arc::new(Still),
             hooks: Arc::new(NoHooks),
         }]);

@@ -1,10 +1,13 @@
 //! Passes each volume's current state to the lease driver, the replicator and the table of known
 //! masters. Idempotent.
 
+use std::time::Duration;
+
 use flocker_base::{ServiceId, VolumeId};
 use flocker_gossip::lease::VolumeFacts;
 use flocker_gossip::model::{VolumePolicy, VolumeSpec, VoterConfig};
 use flocker_placement::relays::relays;
+use flocker_records::ensembles;
 use flocker_replicate::Duty;
 
 use super::Controller;
@@ -17,7 +20,7 @@ impl Controller {
     /// Notes what this node owes the volume's replicas; says whether that is something else than before.
     pub(super) fn owe(&mut self, spec: &VolumeSpec) -> bool {
         let terms = |(duty, service): &(Duty, Vec<ServiceId>)| {
-            let pace = (duty.interval, duty.early, duty.lag_limit);
+            let pace = (duty.interval, duty.early, duty.max_deferral);
             (duty.epoch, pace, duty.targets.clone(), duty.relays.clone(), service.clone())
         };
         let duty = self.duty(spec);
@@ -88,12 +91,14 @@ impl Controller {
         let targets: Vec<_> = others.collect();
         let relays = relays(&cx.node.region, &targets, |s| cx.region_of(s), |s| cx.is_live(s));
         let service = services::stop_order(cx, spec.id).concat();
+        // The recovery of a fixed primary compares its read replicas with its newest snapshot.
+        let is_member = ensembles::member_with(&cx.map_view(), spec.id).is_some();
         let duty = Duty {
             volume: spec.id,
             epoch,
             interval: spec.policy.snapshot_interval,
             early: self.may_be_early(&spec.policy),
-            lag_limit: spec.policy.lag_limit,
+            max_deferral: if is_member { Duration::ZERO } else { spec.policy.lag_limit },
             targets,
             relays,
             quiesce: services::quiesce(&self.cx, spec.id, &service),

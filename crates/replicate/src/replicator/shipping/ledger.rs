@@ -27,9 +27,9 @@ pub(super) struct Mark {
 
 /// Every replica has all writes up to `complete_at`, and no snapshot is needed before `until`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::replicator) struct Cover {
+pub(super) struct Cover {
     pub(super) complete_at: BootTime,
-    pub(in crate::replicator) until: BootTime,
+    pub(super) until: BootTime,
 }
 
 #[derive(Debug)]
@@ -102,14 +102,14 @@ impl Ledger {
     }
 
     /// What the log does for the volume, if all these replicas have it.
-    pub(super) fn cover(&self, replicas: &[StoreId], lag_limit: Duration) -> Option<Cover> {
+    pub(super) fn cover(&self, replicas: &[StoreId], max_deferral: Duration) -> Option<Cover> {
         let (.., base) = self.bases.back()?;
         let (_, busy_from) = self.recent.front()?;
         let times = replicas.iter().map(|replica| self.recovers.get(replica).copied());
         // `None` is the least.
         let complete_at = times.min()??;
         let stands_in = self.end - busy_from >= BUSY_BYTES && self.end - base.position < MAX_BYTES;
-        let until = (complete_at + RECENT).min(base.at + MAX_AGE.min(lag_limit));
+        let until = (complete_at + RECENT).min(base.at + MAX_AGE.min(max_deferral));
         Some(Cover { complete_at, until: if stands_in { until } else { BootTime::ZERO } })
     }
 }
@@ -144,13 +144,14 @@ mod tests {
     #[test]
     fn the_log_stands_in_only_while_it_is_busy_short_and_on_every_replica() {
         // A snapshot began at 0 s, and so many bytes were shipped at a later second.
-        for (case, bytes, shipped, replicas, lag_limit, until) in [
+        for (case, bytes, shipped, replicas, max_deferral, until) in [
             ("busy", BUSY_BYTES, 50, &[A][..], 60, Some(53)),
             ("quiet", BUSY_BYTES - 1, 50, &[A], 60, Some(0)),
             ("a replica lacks it", BUSY_BYTES, 50, &[A, B], 60, None),
             ("no replica", BUSY_BYTES, 50, &[], 60, None),
             ("nearly a minute old", BUSY_BYTES, 59, &[A], 600, Some(60)),
             ("near the lag limit", BUSY_BYTES, 9, &[A], 10, Some(10)),
+            ("no deferral", BUSY_BYTES, 9, &[A], 0, Some(0)),
             ("too much to replay", MAX_BYTES, 5, &[A], 60, Some(0)),
         ] {
             let mut ledger = Ledger::new(CHAIN, EPOCH, 100);
@@ -159,7 +160,11 @@ mod tests {
             ledger.acknowledged(CHAIN, A, at(shipped));
             ledger.acknowledged([2; 16], B, at(shipped));
             let expected = until.map(|until| Cover { complete_at: at(shipped), until: at(until) });
-            assert_eq!(ledger.cover(replicas, Duration::from_secs(lag_limit)), expected, "{case}");
+            assert_eq!(
+                ledger.cover(replicas, Duration::from_secs(max_deferral)),
+                expected,
+                "{case}"
+            );
         }
     }
 

@@ -14,7 +14,7 @@ fn duty(targets: &[&Node]) -> Duty {
         early: true,
         targets: targets.iter().map(|node| node.id).collect(),
         relays: BTreeMap::new(),
-        lag_limit: Duration::MAX,
+        max_deferral: Duration::MAX,
         quiesce: Arc::new(Still),
         hooks: Arc::new(NoHooks),
     }

@@ -45,7 +45,7 @@ fn hooked(node: &Node, live: &Path) -> Arc<Writes> {
         targets: Vec::new(),
         early: false,
         relays: BTreeMap::new(),
-        lag_limit: Duration::MAX,
+        max_deferral: Duration::MAX,
         quiesce: Arc::new(Still),
         hooks: hooks.clone(),
     }]);

@@ -11,7 +11,7 @@ fn duty(relays: &[(&Node, &Node)], targets: &[&Node]) -> Duty {
         targets: targets.iter().map(|node| node.id).collect(),
         early: false,
         relays: relays.iter().map(|(to, relay)| (to.id, relay.id)).collect(),
-        lag_limit: Duration::MAX,
+        max_deferral: Duration::MAX,
         quiesce: Arc::new(Still),
         hooks: Arc::new(NoHooks),
     }

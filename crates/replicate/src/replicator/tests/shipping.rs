@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     fn is_covered(&self) -> bool {
-        self.nodes[0].replicator.inner.cover(V).until > BootTime::ZERO
+        self.nodes[0].replicator.defers_snapshots(V)
     }
 
     async fn snapshot(&self) {
