@@ -17,11 +17,13 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from shared.commands import require, run, wait_for
+from shared.commands import require, run, say, wait_for
 from shared.engines import ACCOUNTS, Engine
 from shared.hosts import Host
 
 CLIENTS = 3
+# How long a client waits for an answer before it says so, and connects again.
+ANSWER_SECONDS = 20
 BALANCES = "select sum(balance) from accounts union select coalesce(sum(amount), 0) from commits"
 
 
@@ -53,6 +55,7 @@ class Bank:
         # When each transaction was sent, and when its commit was acknowledged.
         self.sent: dict[int, float] = {}
         self.commits: dict[int, float] = {}
+        self.last_error = ""
 
     def flocker(self, *words: str, check: bool = True) -> str:
         return self.front.flocker(*words, check=check)
@@ -177,7 +180,7 @@ class Bank:
 
     def until_written(self) -> None:
         count = len(self.commits) + 20
-        until(f"commits succeed in {self.service}", lambda: len(self.commits) > count)
+        wait_for(lambda: expect(len(self.commits) > count, f"commits succeed in {self.service} ({self.last_error})"), seconds=75)
 
     def transact(self, requests: int, answers: int, stop: threading.Event) -> bool:
         """Sends one transaction to a client's input. False if the client has ended, or must end."""
@@ -191,6 +194,9 @@ class Bank:
         while not select.select([answers], [], [], 0.1)[0]:
             if stop.is_set():
                 return False
+            if time.monotonic() > self.sent[number] + ANSWER_SECONDS:
+                say(f"a client of {self.service} has had no answer for {ANSWER_SECONDS} s")
+                return False
         if not os.read(answers, 100):
             return False
         self.commits[number] = time.monotonic()
@@ -199,11 +205,12 @@ class Bank:
     def write(self, stop: threading.Event) -> None:
         while not stop.wait(0.1):
             command = self.engine.client(self.address)
-            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as client:
-                assert client.stdin and client.stdout
+            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as client:
+                assert client.stdin and client.stdout and client.stderr
                 while not stop.wait(0.02) and self.transact(client.stdin.fileno(), client.stdout.fileno(), stop):
                     pass
                 client.kill()
+                self.last_error = client.stderr.read().decode(errors="replace").strip() or self.last_error
 
     @contextlib.contextmanager
     def load(self) -> Iterator[None]:
