@@ -118,7 +118,7 @@ impl Links<'_> {
         };
         failpoint::point("put a log in its link's place")?;
         Ok(match destination {
-            Some(destination) => renameat(parent, &mirror, parent, &destination),
+            Some(destination) => renameat(parent, &mirror, parent, destination),
             None => unlinkat(parent, &mirror, AtFlags::empty()),
         }?)
     }
