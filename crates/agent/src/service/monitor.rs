@@ -72,6 +72,7 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
     let id = instance.one_of.map_or(instance.service, |one_of| one_of.service);
     let mut life = Life::new(cx.now(), cx.engine.has_been_ready(instance.service));
     let mut passes = cx.local_changes();
+    let is_new_server = Box::pin(automatic::is_new_server(&cx, &instance)).await;
     let mut has_listened = false;
     let mut was_loading = false;
     let mut observer = Observer::new(&cx, id, &instance);
@@ -82,7 +83,11 @@ async fn follow(cx: Arc<Context>, instance: Instance, start: &Start<'_>) {
             cx.map_changes().wait_for(|| cx.map_view().service(&id).map(drop)).await;
             continue;
         };
-        let terms = terms(&cx, &service.spec, &instance, life);
+        let mut terms = terms(&cx, &service.spec, &instance, life);
+        if is_new_server {
+            // The name of a derived image does not tell.
+            terms.limits = limits::DATABASE;
+        }
         let is_container = service.spec.engine.container().is_some();
         // An open port shows little, and some servers ban a client that only connects.
         let is_probed = terms.hold == Hold::Path || (!is_container && instance.one_of.is_some());

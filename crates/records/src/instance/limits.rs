@@ -44,7 +44,7 @@ pub const WITH_VOLUME: Limits = Limits {
 };
 
 /// A database's port is still optional, because a configuration file may have changed it.
-pub(crate) const DATABASE: Limits =
+pub const DATABASE: Limits =
     Limits { listen_seconds: 3600, listen_idle: seconds(120), ..WITH_VOLUME };
 
 pub const STATELESS: Limits = Limits {

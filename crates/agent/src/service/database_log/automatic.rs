@@ -12,7 +12,9 @@ use flocker_engine::Instance;
 use flocker_gossip::map::MapView;
 use flocker_gossip::model::ServiceSpec;
 use flocker_plan::image_layout::ImageLayout;
-use flocker_plan::servers::{has_plain_command, may_restart_when_new, runs_plainly};
+use flocker_plan::servers::{
+    has_plain_command, is_default_port, may_restart_when_new, runs_plainly,
+};
 use flocker_records::annotations::DEFAULT_LOG;
 use flocker_records::lifecycle::{self, Phase};
 use flocker_records::updates;
@@ -163,7 +165,9 @@ async fn obstacle(
     } else if database.is_copy || may_replace_data(service.options()) || has_replacing_tool(service)
     {
         Obstacle::Replaceable
-    } else if is_new_program(&view, service) && !only_serves(cx, service, database).await {
+    } else if is_new_program(&view, service)
+        && !only_serves(cx, service, database.major.as_deref()).await
+    {
         Obstacle::NewProgram
     } else {
         return None;
@@ -198,7 +202,7 @@ fn is_new_program(view: &MapView, service: &ServiceSpec) -> bool {
 }
 
 /// Whether it starts the server on the data as that is. An image with a newer PostgreSQL may run `pg_upgrade` first.
-async fn only_serves(cx: &Context, service: &ServiceSpec, database: &Database) -> bool {
+async fn only_serves(cx: &Context, service: &ServiceSpec, data_major: Option<&str>) -> bool {
     let container = service.engine.container();
     let Some(container) = container.filter(|it| has_plain_command(it, &service.command)) else {
         return false;
@@ -206,13 +210,24 @@ async fn only_serves(cx: &Context, service: &ServiceSpec, database: &Database) -
     let image = container.pinned_image();
     let Ok(Some(details)) = Box::pin(cx.images.local.details(&image)).await else { return false };
     let major = details.environment.iter().find_map(|line| line.strip_prefix("PG_MAJOR="));
-    let is_upgrade = major.zip(database.major.as_deref()).is_some_and(|(new, old)| new != old);
+    let is_upgrade = major.zip(data_major).is_some_and(|(new, old)| new != old);
     let layout = ImageLayout {
         entrypoint: details.entrypoint,
         command: details.command,
         ..ImageLayout::default()
     };
     !is_upgrade && runs_plainly(container, &service.command, Some(&layout))
+}
+
+/// Whether an instance is a known server that may be creating its database. It can be idle before its port opens.
+pub(crate) async fn is_new_server(cx: &Context, instance: &Instance) -> bool {
+    let is_candidate =
+        cx.health.logs.is_first_start(instance.service) && is_default_port(instance.address.port());
+    let view = cx.map_view();
+    match view.service(&instance.service).filter(|_| is_candidate) {
+        Some(listed) => only_serves(cx, &listed.spec, None).await,
+        None => false,
+    }
 }
 
 /// Precedes the first connection to an instance. If that has just created its database, this has it restarted, and
