@@ -37,7 +37,9 @@ fn describe(
 ) -> Option<LogDirectory> {
     let wanted = wanted(view, volume);
     let defined = || view.services_with(volume).find_map(|service| of_service(service));
-    let (found, obstacle) = recorded(view, volume).filter(|_| defined().is_none()).unzip();
+    let is_in_use = |log: &Path| view.services_with(volume).any(|it| is_visible(it, log));
+    let known = recorded(view, volume).filter(|(log, _)| defined().is_none() && is_in_use(log));
+    let (found, obstacle) = known.unzip();
     let path = present.map(PathBuf::from).or_else(defined).or(found)?.display().to_string();
     let reason = if wanted.as_deref() == present {
         present
