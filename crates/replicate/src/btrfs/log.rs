@@ -134,7 +134,7 @@ impl Volume {
         capture::require_unchanged(&copied, source, true)?;
         self.at_place(&split, "set aside the log in", |place| place.hide())?;
         subvolume::flush(self.folder())?;
-        work.mirror = Mirror::default();
+        work.mirror = Mirror::of_equal(&Source::new(&outside, source.files))?;
         self.commit_log(work, Some(Split { is_outside: true, ..split }))
     }
 

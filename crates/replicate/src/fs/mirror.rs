@@ -97,10 +97,16 @@ struct Known {
     signature: Signature,
     /// Whether the copy is right for as long as the signature matches.
     settled: bool,
+    /// Whether the file was written to while it was copied.
+    was_busy: bool,
     hint: Hint,
 }
 
 impl Known {
+    const fn new(signature: Signature, settled: bool) -> Self {
+        Self { signature, settled, was_busy: false, hint: Hint::None }
+    }
+
     fn matches(&self, now: &Signature) -> bool {
         // Writeback alone changes the number of blocks, and each btrfs snapshot has a device number of its own.
         Signature { blocks: now.blocks, dev: now.dev, ..self.signature } == *now
@@ -115,6 +121,15 @@ impl Known {
 }
 
 impl Mirror {
+    /// For a target that is known to have the source's files already. Nothing may be writing to them.
+    pub(crate) fn of_equal(source: &Source<'_>) -> Result<Self> {
+        let files = source.walk()?.into_iter().filter(|seen| seen.kind == SeenKind::File);
+        let known = files.map(|Seen { path, signature, .. }| {
+            (path, Known::new(signature, has_passed(signature.ctime, coarse_now())))
+        });
+        Ok(Self { known: known.collect() })
+    }
+
     /// Reads no file's content.
     pub(crate) fn freshness(&self, source: &Source<'_>) -> Result<Freshness> {
         let all = source.walk()?;
@@ -150,8 +165,7 @@ impl Mirror {
                 entry::finish_directory(source.root, target.root, seen)
                     .map_err(|error| failed(seen, error))?;
             }
-            let known = Known { signature: seen.signature, settled: true, hint: Hint::None };
-            self.known.insert(seen.path.clone(), known);
+            self.known.insert(seen.path.clone(), Known::new(seen.signature, true));
         }
         Ok(written)
     }
@@ -231,7 +245,8 @@ impl Mirror {
             None => plan_by_writer(&from, path, &signature, known),
         };
         let (written, hint) = entry::copy_file(&from, &signature, target, path, plan, is_renamed)?;
-        self.known.insert(path.to_vec(), Known { signature, settled, hint });
+        let was_busy = scan::signature(&fstat(&from)?).ctime != signature.ctime;
+        self.known.insert(path.to_vec(), Known { signature, settled, was_busy, hint });
         Ok(written)
     }
 }
@@ -249,6 +264,7 @@ fn plan_by_writer(file: &File, path: &[u8], now: &Signature, known: Option<Known
         return Plan::All;
     }
     let identity = |file: &Signature| (file.dev, file.ino, file.size);
+    let may_be_current = known.as_ref().is_some_and(|known| known.was_busy);
     let hint = match known.filter(|known| identity(&known.signature) == identity(now)) {
         // It was only renamed: a checkpoint recycles dozens of segments at once.
         Some(known) if known.settled && known.signature.mtime == now.mtime => {
@@ -259,10 +275,11 @@ fn plan_by_writer(file: &File, path: &[u8], now: &Signature, known: Option<Known
     };
     // A server that has restarted may go on from an earlier position, and another program may write anywhere.
     let is_same_writer = !writers::have_closed(file);
-    Plan::Follow(match hint {
+    let last = match hint {
         Hint::Position(run) if is_same_writer => Some(run),
         _ => None,
-    })
+    };
+    Plan::Follow { last, may_be_current }
 }
 
 /// Describes the entries of one directory that have these names after the prefix.

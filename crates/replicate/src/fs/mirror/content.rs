@@ -32,7 +32,10 @@ pub(super) enum Plan {
     /// The content is known to be equal.
     Nothing(Hint),
     /// Those round the writer's last position, if there is one.
-    Follow(Option<Run>),
+    Follow {
+        last: Option<Run>,
+        may_be_current: bool,
+    },
     /// Those whose fingerprint has changed.
     Fingerprints {
         old: Vec<u64>,
@@ -57,8 +60,8 @@ pub(super) fn copy(
             copier.copy_all()?;
             Hint::None
         }
-        Plan::Follow(last) => {
-            let run = copier.follow(last.filter(|_| !is_resized), pieces)?;
+        Plan::Follow { last, may_be_current } => {
+            let run = copier.follow(last.filter(|_| !is_resized), may_be_current)?;
             run.map_or(Hint::None, Hint::Position)
         }
         Plan::Fingerprints { old, new } => {
@@ -109,9 +112,11 @@ impl<'a> Copier<'a> {
     }
 
     /// Returns the position of the writer, if that is known.
-    fn follow(&mut self, last: Option<Run>, pieces: u64) -> io::Result<Option<Run>> {
+    fn follow(&mut self, last: Option<Run>, may_be_current: bool) -> io::Result<Option<Run>> {
+        let pieces = self.size.div_ceil(PIECE_BYTES);
         if let Some(last) = last
-            && let Some(run) = last.follow(pieces, |piece| self.copy_piece(piece))?
+            && let Some(run) =
+                last.follow(pieces, may_be_current, |piece| self.copy_piece(piece))?
         {
             return Ok(Some(run));
         }

@@ -2,7 +2,7 @@
 //!
 //! A file is a header, which is always compared, and a ring of pieces. What its one writer has added since the last
 //! pass is a run of pieces that adjoins the run which that pass copied. The position is never just trusted: unless
-//! a pass finds new data where the last one ended, the caller compares the whole file.
+//! a pass finds what has changed the file's time, at that position or in the header, the whole file is compared.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,6 +26,8 @@ pub(super) fn is_sequential(name: &[u8]) -> bool {
 pub(super) struct Run {
     first: u64,
     len: u64,
+    /// Whether the writer has been seen to go on from an earlier run. Else this may be what a pass has left behind.
+    is_confirmed: bool,
 }
 
 impl Run {
@@ -40,17 +42,19 @@ impl Run {
             .map(|(place, next)| (next % ring, next - place - 1))
             .filter(|(_, gap)| *gap >= QUIET_PIECES);
         let (first, gap) = gaps.next()?;
-        gaps.next().is_none().then_some(Self { first, len: ring - gap })
+        gaps.next().is_none().then_some(Self { first, len: ring - gap, is_confirmed: false })
     }
 
     /// Has `copy` compare the header, this run and what adjoins it. `copy` returns whether the piece differed.
+    /// `may_be_current` says that the last pass ran into a write, which it may have copied.
     /// Returns the next run, or `None` if the rest of the file must be compared too.
     pub(super) fn follow(
         self,
         pieces: u64,
+        may_be_current: bool,
         mut copy: impl FnMut(u64) -> io::Result<bool>,
     ) -> io::Result<Option<Self>> {
-        copy(0)?;
+        let is_explained = copy(0)? || may_be_current;
         let ring = pieces - 1;
         // Places are counted from one lap earlier, so that going back does not pass zero.
         let start = self.first + ring;
@@ -74,10 +78,15 @@ impl Run {
                 oldest = Some(low);
             }
         }
-        let newest = newest.filter(|newest| *newest >= last && high - low < ring);
-        Ok(oldest.zip(newest).map(|(oldest, newest)| {
-            let first = oldest.min(last);
-            Self { first: first % ring, len: newest - first + 1 }
+        let newest = newest
+            .filter(|newest| *newest >= last)
+            .or((self.is_confirmed && is_explained).then_some(last))
+            .filter(|_| high - low < ring);
+        let first = oldest.unwrap_or(last).min(last);
+        Ok(newest.map(|newest| Self {
+            first: first % ring,
+            len: newest - first + 1,
+            is_confirmed: true,
         }))
     }
 }
@@ -130,7 +139,7 @@ mod tests {
                 changed.extend(differs.then_some(piece));
                 Ok(differs)
             };
-            let mut run = last.and_then(|run| run.follow(PIECES, &mut copy).unwrap());
+            let mut run = last.and_then(|run| run.follow(PIECES, true, &mut copy).unwrap());
             if run.is_none() {
                 (0..PIECES).try_for_each(|piece| copy(piece).map(drop)).unwrap();
                 let has_moved = changed.range(1..).next().is_some();
@@ -174,6 +183,15 @@ mod tests {
             assert_eq!(ring.log, ring.copy);
             assert!(ring.compared < 20, "{} pieces at {}", ring.compared, ring.position);
         }
+    }
+
+    #[test]
+    fn a_pass_that_finds_nothing_is_complete_only_if_the_last_one_ran_into_a_write() {
+        let run = Run { first: 50, len: 1, is_confirmed: true };
+        let follow = |run: Run, may_be_current| run.follow(PIECES, may_be_current, |_| Ok(false));
+        assert_eq!(follow(run, true).unwrap(), Some(run));
+        assert_eq!(follow(run, false).unwrap(), None);
+        assert_eq!(follow(Run { is_confirmed: false, ..run }, true).unwrap(), None);
     }
 
     #[test]

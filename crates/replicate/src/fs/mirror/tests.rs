@@ -140,6 +140,17 @@ fn a_write_out_of_sequence_is_found_if_it_is_alone_or_its_writer_has_gone() {
 }
 
 #[test]
+fn files_that_are_known_to_be_equal_are_not_read_until_they_change() {
+    let mut pair = Pair::new();
+    let segment = followed(&mut pair);
+    pair.mirror = Mirror::of_equal(&Source::new(&Root::open(&pair.source).unwrap(), &[])).unwrap();
+    assert!(bytes_read_during(|| pair.update()) < PIECE_BYTES);
+    segment.write_all_at(b"commit", 3 * MIB).unwrap();
+    pair.update();
+    assert_same(&pair.source, &pair.target);
+}
+
+#[test]
 fn a_copy_that_somebody_has_changed_is_put_right() {
     let mut pair = Pair::new();
     let _segment = followed(&mut pair);
