@@ -43,6 +43,8 @@ enum Obstacle {
     Shared,
     #[error("the service may replace its data directory")]
     Replaceable,
+    #[error("the volume has several data directories")]
+    Several,
     #[error("the previous start failed")]
     FailedStart,
     #[error("a new program was started, which may have converted the data")]
@@ -86,7 +88,11 @@ pub(crate) async fn choose(
     let chosen = match search(cx, volume, service).await {
         Search::Found(database) => {
             let failed = (last_start == Some(Start::Failed)).then_some(Obstacle::FailedStart);
-            let obstacle = obstacle(cx, volume, service, &database).await.or(failed);
+            // A fresh copy is newer than the directory in use, so two starts must agree on one.
+            let is_doubtful =
+                database.has_rivals && known.as_ref().is_none_or(|(log, _)| *log != database.log);
+            let doubt = is_doubtful.then_some(Obstacle::Several);
+            let obstacle = obstacle(cx, volume, service, &database).await.or(failed).or(doubt);
             Some((database.log, obstacle.map(|why| why.to_string())))
         }
         Search::Nothing if is_new(&view, service) && may_restart(service) => {

@@ -12,6 +12,8 @@ const MAX_DEPTH: usize = 2;
 /// The most directories that are examined in one mount, and the most entries in one above a data directory.
 const MAX_DIRECTORIES: usize = 64;
 const MAX_VERSION_BYTES: u32 = 16;
+/// A restore of files keeps the directory that it replaces, with this in its name.
+const SET_ASIDE: &str = ".before-";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Database {
@@ -23,6 +25,8 @@ pub(super) struct Database {
     pub(super) is_copy: bool,
     /// PostgreSQL's major version.
     pub(super) major: Option<String>,
+    /// Whether the search has found others too.
+    pub(super) has_rivals: bool,
     last_run: (i64, u32),
 }
 
@@ -46,6 +50,7 @@ fn recognise(tree: &FolderTree, directory: &Path, known: &Log) -> Option<Databas
         is_log_absent: kind != FileKind::File && !has_entries(),
         is_copy: known.copy_markers.iter().any(|name| file(name).is_some()),
         major: version.map(|text| String::from_utf8_lossy(&text).trim().to_owned()),
+        has_rivals: false,
         last_run,
         log,
     })
@@ -64,11 +69,12 @@ fn subdirectories(tree: &FolderTree, live: &Path, directory: &Path) -> Vec<PathB
         return Vec::new();
     }
     entries.retain(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    entries.retain(|entry| !entry.file_name().to_string_lossy().contains(SET_ASIDE));
     entries.sort_by_key(fs::DirEntry::file_name);
     entries.iter().map(|entry| directory.join(entry.file_name())).collect()
 }
 
-/// The database in these parts of a volume. Of several, as after an upgrade, it is the one that has run last.
+/// The database in these parts of a volume. Of several, as after an upgrade, it is the one that seems to have run last.
 pub(super) fn find(live: &Path, parts: &[PathBuf]) -> Option<Database> {
     let tree = FolderTree::new(live).ok()?;
     let mut found = Vec::new();
@@ -84,7 +90,9 @@ pub(super) fn find(live: &Path, parts: &[PathBuf]) -> Option<Database> {
             }
         }
     }
-    found.into_iter().max_by_key(|database| database.last_run)
+    let has_rivals = found.len() > 1;
+    let newest = found.into_iter().max_by_key(|database| database.last_run)?;
+    Some(Database { has_rivals, ..newest })
 }
 
 #[cfg(test)]
@@ -117,9 +125,10 @@ mod tests {
 
     #[test]
     fn a_server_is_recognised_by_its_files() {
-        let cases: [(&[_], _); 8] = [
+        let cases: [(&[_], _); 9] = [
             (&[("", POSTGRES)], Some("pg_wal")),
             (&[("18/docker", POSTGRES), ("17/docker", POSTGRES)], Some("17/docker/pg_wal")),
+            (&[("data", POSTGRES), ("data.before-2027", POSTGRES)], Some("data/pg_wal")),
             (&[("a/b/c", POSTGRES)], None),
             (&[("", "PG_VERSION pg_wal/segment")], None),
             (&[("", "ibdata1 aria_log_control ib_logfile0")], Some("ib_logfile0")),
@@ -143,6 +152,13 @@ mod tests {
         fs::rename(live.path().join("pg_wal"), live.path().join("moved")).expect("renames");
         std::os::unix::fs::symlink("moved", live.path().join("pg_wal")).expect("links");
         assert_eq!(facts(), Some((true, true, major())));
+    }
+
+    #[test]
+    fn a_second_data_directory_is_a_rival() {
+        let has_rivals = |all: &[_]| in_whole(&volume(all)).map(|found| found.has_rivals);
+        assert_eq!(has_rivals(&[("data", POSTGRES)]), Some(false));
+        assert_eq!(has_rivals(&[("data", POSTGRES), ("copy", POSTGRES)]), Some(true));
     }
 
     #[test]
