@@ -61,10 +61,11 @@ pub async fn discard(
     if cx.volumes.promoted.epoch(id).is_some() || cx.holds(id).is_some() {
         return Err(StepError::Kept(format!("{} is its master, or was and wrote to it", cx.name)));
     }
+    // This comes first, because a copy in progress reads snapshots too, and is worth an earlier retry.
+    require_copied(survey.only_copies(cx.me))?;
     if cx.replicator.is_read(id) {
         return Err(StepError::Kept("one of its snapshots is being read".to_owned()));
     }
-    require_copied(survey.only_copies(cx.me))?;
     held.extend(survey.dispensable(cx.me));
     let (backend, mode) = (Arc::clone(&cx.backend), Destroy::OnlyIfHeldElsewhere(held));
     let destroyed = spawn_blocking(move || backend.destroy(id, &mode)).await?;
