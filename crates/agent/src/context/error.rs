@@ -35,8 +35,6 @@ pub enum StepError {
     Kept(String),
     #[error("it has the only copy of {0}")]
     Uncopied(String),
-    #[error("one of its snapshots is being read")]
-    BeingRead,
     #[error("the age of its snapshots is unknown: no other node has confirmed the time")]
     TimeUnproven,
     #[error("the volume stays here until another node has all its data: {0}")]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flocker_base::{StoreId, VolumeId};
+use flocker_base::StoreId;
 use flocker_gossip::model::VolumeSpec;
 use flocker_records::history::only_copies;
 use flocker_replicate::Destroy;
@@ -43,7 +43,6 @@ pub async fn discard(
     if why == Why::Unwanted {
         // This spares the other nodes a survey at each attempt.
         require_copied(only_copies(&cx.map_view(), id, cx.me))?;
-        require_unread(cx, id)?;
     }
     let kept = |error: &dyn std::fmt::Display| StepError::Kept(error.to_string());
     // Only who leads the volume answers this.
@@ -64,7 +63,9 @@ pub async fn discard(
     }
     // This comes first, because a copy in progress reads snapshots too, and is worth an earlier retry.
     require_copied(survey.only_copies(cx.me))?;
-    require_unread(cx, id)?;
+    if cx.replicator.is_read(id) {
+        return Err(StepError::Kept("one of its snapshots is being read".to_owned()));
+    }
     held.extend(survey.dispensable(cx.me));
     let (backend, mode) = (Arc::clone(&cx.backend), Destroy::OnlyIfHeldElsewhere(held));
     let destroyed = spawn_blocking(move || backend.destroy(id, &mode)).await?;
@@ -78,10 +79,6 @@ pub async fn discard(
     tracing::info!(volume = %volume.name, "{text}");
     cx.events.add(cx.clock.wall(), "copy.discarded", About::Volume(volume.name.as_str()), text);
     forget(cx, volume).await
-}
-
-fn require_unread(cx: &Context, volume: VolumeId) -> Result<(), StepError> {
-    if cx.replicator.is_read(volume) { Err(StepError::BeingRead) } else { Ok(()) }
 }
 
 fn require_copied(only_here: impl IntoIterator<Item = String>) -> Result<(), StepError> {

@@ -14,7 +14,7 @@ use crate::state::locks::StepGuard;
 const KEPT_RETRY: Duration = Duration::from_secs(60);
 /// The same while the time is not confirmed, as just after a start.
 const UNPROVEN_RETRY: Duration = Duration::from_secs(2);
-/// The same while other replicas are copying its snapshots and branches, or one of those is being read.
+/// The same while other replicas are copying its snapshots and branches.
 const UNCOPIED_RETRY: Duration = Duration::from_secs(10);
 
 impl Controller {
@@ -62,7 +62,7 @@ impl Controller {
                 tracing::debug!(%volume, %error, "keeping a surplus replica for now");
                 self.kept.insert(volume, self.cx.now() + UNPROVEN_RETRY);
             }
-            Err(error @ (StepError::Uncopied(_) | StepError::BeingRead)) => {
+            Err(error @ StepError::Uncopied(_)) => {
                 tracing::debug!(%volume, %error, "keeping a surplus replica for now");
                 self.kept.insert(volume, self.cx.now() + UNCOPIED_RETRY);
             }
