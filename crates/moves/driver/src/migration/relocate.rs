@@ -47,6 +47,8 @@ const HEAD_START: Duration = Duration::from_secs(2);
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 /// A service stays where it is after it was stopped this often in vain to return.
 const MAX_RETURNS: u32 = 3;
+/// A volume that is away for longer after a failed move has stayed on its target.
+const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(30);
 /// The most entries of [`remaining`].
 const MAX_REMAINING: usize = 200;
 
@@ -72,8 +74,7 @@ pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Resul
             flocker_floating::until_left(&cx.floating, Fitness::LastResort).await;
         }
         let due = due(&cx).await;
-        locked(&cx.balance).failures.retain(|volume, _| due.contains(volume));
-        let stuck = locked(&cx.balance).failures.keys().copied().collect();
+        let stuck = review_failures(&cx, &due);
         locked(&cx.services.stateless.state).stuck_volumes = stuck;
         // Nothing is due until the map changes.
         seen = due.is_empty().then_some(root);
@@ -84,6 +85,20 @@ pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Resul
             }
         }
     }
+}
+
+/// Forgets the failures of the volumes that need not leave, and returns the volumes that cannot. After a failed
+/// start on its target, a volume is placed there until it has been given back.
+fn review_failures(cx: &MoveContext, due: &BTreeSet<VolumeId>) -> BTreeSet<VolumeId> {
+    let view = cx.map_view();
+    let now = cx.now();
+    let is_away = |volume: &VolumeId| view.placement(volume).is_some_and(|it| it.holder != cx.me);
+    let mut state = locked(&cx.balance);
+    state.failures.retain(|volume, failure| {
+        due.contains(volume)
+            || (failure.stops > 0 && is_away(volume) && now < failure.retry_at + GIVEN_BACK_WITHIN)
+    });
+    state.failures.keys().copied().filter(|volume| due.contains(volume)).collect()
 }
 
 /// Whether another move may start beside so many, the newest of which started this long ago.
@@ -248,6 +263,8 @@ async fn relocate(cx: Arc<MoveContext>, unit: Unit, to: StoreId, reason: String)
             let last = LastMove { at: cx.clock.wall(), text, home: None, rest_minutes };
             record_move(&cx, unit.volume, last).await;
         }
+    } else {
+        locked(&cx.balance).failures.remove(&unit.volume);
     }
     locked(&cx.balance).moving.remove(&unit.volume);
 }
