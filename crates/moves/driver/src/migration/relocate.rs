@@ -89,7 +89,7 @@ pub async fn run(cx: Arc<MoveContext>, stop: CancellationToken) -> anyhow::Resul
 
 /// Forgets the failures of the volumes that need not leave, and returns the volumes that cannot. After a failed
 /// start on its target, a volume is placed there until it has been given back.
-fn review_failures(cx: &MoveContext, due: &BTreeSet<VolumeId>) -> BTreeSet<VolumeId> {
+fn review_failures(cx: &MoveContext, due: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
     let view = cx.map_view();
     let now = cx.now();
     let is_away = |volume: &VolumeId| view.placement(volume).is_some_and(|it| it.holder != cx.me);
