@@ -114,6 +114,8 @@ fn a_commit_and_a_recycled_segment_cost_no_reading_of_the_whole_file() {
     let segment = followed(&mut pair);
     segment.write_all_at(&noise(1, 100_000), MIB + 5).unwrap();
     segment.write_all_at(b"checkpoint", 4096).unwrap();
+    // A page that is rewritten during its writeback stays dirty, and its file would be compared again.
+    segment.sync_data().unwrap();
     assert!(bytes_read_during(|| pair.update()) < 2 * MIB);
     assert_same(&pair.source, &pair.target);
     fs::rename(pair.source.join(SEGMENT), pair.source.join("000000010000000000000009")).unwrap();
