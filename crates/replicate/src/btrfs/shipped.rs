@@ -56,7 +56,9 @@ impl Volume {
         let copy = self.path("snapshots").join(BRANCHING);
         subvolume::destroy(&copy)?;
         subvolume::snapshot(&self.snapshot_path(&base), &copy, false)?;
-        self.shipped.apply(base, &copy)?;
+        if let Err(error) = self.shipped.apply(base, &copy) {
+            return subvolume::destroy(&copy).and(Err(error));
+        }
         self.keep_as(&copy, &snapshot.guid)?;
         let mut record = Record::clone(&self.record());
         record.set_aside(&name, Some(base), snapshot.taken_at, vec![snapshot]);

@@ -351,8 +351,11 @@ impl Volume {
             Some(guid) => subvolume::snapshot(&self.snapshot_path(guid), &live, false)?,
             None => subvolume::create(&live)?,
         }
-        if let Some(base) = base {
-            self.shipped.apply(base, &live)?;
+        if let Some(base) = base
+            && let Err(error) = self.shipped.apply(base, &live)
+        {
+            // The part that was written may have filled the pool, which other volumes need.
+            return self.clear_live().and(Err(error));
         }
         if record.limit_bytes.is_some() {
             subvolume::limit(&live, record.limit_bytes)?;
