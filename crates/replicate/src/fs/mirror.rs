@@ -179,9 +179,13 @@ impl Mirror {
         let copies = if target.prefix.is_empty() {
             // A recycled log segment keeps its blocks.
             for seen in all.iter().filter(|seen| seen.kind == SeenKind::File) {
-                if let Some((old, known)) = gone.remove(&seen.signature.ino)
+                if let Some((old, mut known)) = gone.remove(&seen.signature.ino)
                     && rename(target.root, &old, &seen.path).is_ok()
                 {
+                    // It is written from its start again, wherever a switch had ended it.
+                    if matches!(known.hint, Hint::Position(_)) {
+                        known.hint = Hint::None;
+                    }
                     self.known.insert(seen.path.clone(), known);
                 }
             }

@@ -125,6 +125,18 @@ fn a_commit_and_a_recycled_segment_cost_no_reading_of_the_whole_file() {
 }
 
 #[test]
+fn a_segment_that_was_recycled_while_open_is_not_followed_from_its_old_position() {
+    let mut pair = Pair::new();
+    let segment = followed(&mut pair);
+    segment.write_all_at(b"switch", MIB + 5).unwrap();
+    pair.update();
+    fs::rename(pair.source.join(SEGMENT), pair.source.join("000000010000000000000009")).unwrap();
+    segment.write_all_at(&noise(1, 200_000), 0).unwrap();
+    pair.update();
+    assert_same(&pair.source, &pair.target);
+}
+
+#[test]
 fn a_write_out_of_sequence_is_found_if_it_is_alone_or_its_writer_has_gone() {
     let mut pair = Pair::new();
     let segment = followed(&mut pair);
