@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flocker_base::VolumeId;
 use flocker_base::sync::locked;
@@ -20,6 +21,10 @@ use crate::service::database_log::declared::has_key;
 pub use crate::service::database_log::declared::{check, inherit};
 use crate::service::database_log::{automatic, declared, mounts};
 use crate::state::events::About;
+
+/// About the time that a server takes to start. The first snapshot after that compares its whole log and freezes it,
+/// so an early one would delay the clients that wait.
+const START_TIME: Duration = Duration::from_secs(1);
 
 /// The log that is to be split off now, as any node can tell. A volume whose services are stopped is whole in the pool.
 pub(crate) fn wanted(view: &MapView, volume: VolumeId) -> Option<PathBuf> {
@@ -66,7 +71,12 @@ pub(super) async fn before_start(
     } else {
         Box::pin(automatic::choose(cx, spec.id, service)).await
     };
-    reconcile(cx, spec, wanted).await
+    let is_wanted = wanted.is_some();
+    reconcile(cx, spec, wanted).await?;
+    if is_wanted {
+        cx.replicator.suspend_early_snapshots(spec.id, START_TIME);
+    }
+    Ok(())
 }
 
 /// A one-off container may be there to replace the data directory, so only the key keeps a log split for it.

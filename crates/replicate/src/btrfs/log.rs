@@ -65,6 +65,8 @@ impl Volume {
         if self.stays_split(log)? {
             return self.mount_log().map(|()| true);
         }
+        // A new master's first snapshot holds the work lock about now, and this does not need it.
+        self.catch_up_prefilled(log);
         let mut work = self.work();
         self.join_log(&mut work)?;
         self.writable()?;
@@ -87,7 +89,7 @@ impl Volume {
             return Err(BackendError::io("create", self.logs.join(&split.id), exists));
         }
         self.commit_log(&mut work, Some(split.clone()))?;
-        if let Err(error) = self.move_outside(&mut work, log, &source, split) {
+        if let Err(error) = self.move_outside(&mut work, &source, split) {
             if let Err(error) = self.finish_join(&mut work) {
                 tracing::warn!(volume = %self.id, %error, "cannot undo the split of a log yet");
             }
@@ -109,19 +111,13 @@ impl Volume {
         self.at_place(split, "inspect the log in", |place| place.usage())
     }
 
-    fn move_outside(
-        &self,
-        work: &mut Work,
-        log: &Path,
-        source: &Source<'_>,
-        split: Split,
-    ) -> Result<()> {
+    fn move_outside(&self, work: &mut Work, source: &Source<'_>, split: Split) -> Result<()> {
         if source.files.is_empty() {
             scan::unlock_all(source.root);
         }
         let mut prefilled = locked(&self.prefilled);
         let mut copied = std::mem::take(&mut *prefilled);
-        self.fill_from_live(&mut copied, log, source)?;
+        self.fill(&mut copied, source)?;
         let path = prefill::path(&self.logs, self.id);
         let outside = Root::open(&path).map_err(|error| BackendError::io("open", &path, error))?;
         each(&Source::new(&outside, &[]), SeenKind::Folder, "sync", File::sync_all)?;

@@ -79,20 +79,14 @@ impl Volume {
         root.ok().and_then(|root| scan::walk(&root).ok()).map_or(0, |all| bytes_of(&all))
     }
 
-    /// Makes the copy equal to the live log, durably, apart from its directories.
-    pub(super) fn fill_from_live(
-        &self,
-        copied: &mut Mirror,
-        log: &Path,
-        live: &Source<'_>,
-    ) -> Result<()> {
-        // Only a snapshot tells which pieces have changed, and the live log usually equals the newest.
+    /// Brings a copy that exists up to the newest snapshot, which the live log usually equals. Only a snapshot tells
+    /// which pieces have changed.
+    pub(super) fn catch_up_prefilled(&self, log: &Path) {
         if self.prefilled_bytes() > 0
-            && let Err(error) = self.fill_from_snapshot(copied, log)
+            && let Err(error) = self.prefill_log(Some(log))
         {
             tracing::debug!(volume = %self.id, %error, "cannot copy the log from a snapshot");
         }
-        self.fill(copied, live)
     }
 
     fn fill_from_snapshot(&self, copied: &mut Mirror, log: &Path) -> Result<()> {
@@ -106,7 +100,8 @@ impl Volume {
         )
     }
 
-    fn fill(&self, copied: &mut Mirror, source: &Source<'_>) -> Result<()> {
+    /// Makes the copy equal to this log, durably, apart from its directories.
+    pub(super) fn fill(&self, copied: &mut Mirror, source: &Source<'_>) -> Result<()> {
         let path = path(&self.logs, self.id);
         let root = fs::create_dir_all(&path)
             .and_then(|()| Root::open(&path))
