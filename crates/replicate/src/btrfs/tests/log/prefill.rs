@@ -79,6 +79,16 @@ fn a_takeover_and_each_refill_read_only_what_has_changed() {
 }
 
 #[test]
+fn a_split_brings_the_copy_up_to_date_before_it_needs_the_volume() {
+    let pair = Pair::new(FILE);
+    pair.prefill();
+    pair.commit(3);
+    let refused = pair.replica.backend.split_log(V, pair.log());
+    assert!(matches!(refused, Err(BackendError::NotWritable(_))), "{refused:?}");
+    assert!(read(&pair.copies().remove(0), "ib_logfile0") == read(&pair.master.live, REDO));
+}
+
+#[test]
 fn a_copy_that_was_changed_or_deleted_is_not_trusted() {
     let damages: [fn(&Path); 3] = [
         |file| File::options().write(true).open(file).unwrap().write_all_at(b"x", 9).unwrap(),
