@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use flocker_base::sync::locked;
 use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId, WallTime};
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Semaphore, broadcast};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, sleep};
 
@@ -24,12 +23,14 @@ use super::{Inner, ReplicateError, Replicator};
 use crate::error::BackendError;
 use crate::model::{Duty, SnapshotInfo};
 use crate::session::wire::Link;
-use crate::session::{Right, blocking, log};
+use crate::session::{blocking, log};
 use crate::transport::Stream;
 use crate::wal::{Base, Batch, Label, Reading, Shipment, Tail, Unfit};
 
+mod delivery;
 mod ledger;
 
+use delivery::{Backlog, deliver};
 use ledger::{Cover, Ledger};
 
 const READ_EVERY: Duration = Duration::from_millis(500);
@@ -39,8 +40,6 @@ const START_DELAY: Duration = Duration::from_secs(2);
 const GAP_DELAY: Duration = Duration::from_secs(10);
 /// Volumes that are searched at the same time.
 const SEARCHES: usize = 4;
-/// Shipments that may wait for a replica. One that falls further behind has a gap until its next snapshot.
-const QUEUE: usize = 16;
 /// How long a new master waits for the log that other replicas have.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -64,9 +63,6 @@ struct Terms {
     /// A replica that gets its snapshots from another gets no log: a region is sent its data once.
     replicas: Vec<StoreId>,
 }
-
-/// A shipment, and a time whose writes are all in it or before it.
-type Outgoing = (Shipment, Option<BootTime>);
 
 impl Shipping {
     pub(super) fn new() -> Self {
@@ -257,12 +253,14 @@ async fn ship(inner: Arc<Inner>, volume: VolumeId, terms: Terms) {
         Err(why) => return tracing::debug!(%volume, %why, "log shipping is not possible"),
     };
     tracing::info!(%volume, "log shipping begins");
-    let queue = broadcast::Sender::new(QUEUE);
+    let mut backlogs = Vec::new();
     let mut deliveries = JoinSet::new();
     for to in &terms.replicas {
-        deliveries.spawn(deliver(Arc::clone(&inner), volume, *to, queue.subscribe()));
+        let backlog = watch::Sender::new(Backlog::default());
+        deliveries.spawn(deliver(Arc::clone(&inner), volume, *to, backlog.clone()));
+        backlogs.push(backlog);
     }
-    let followed = follow(&inner, volume, &terms, tail, &queue).await;
+    let followed = follow(&inner, volume, &terms, tail, &backlogs).await;
     inner.set_chain(volume, None);
     if let Err(why) = followed {
         tracing::info!(%volume, %why, "log shipping ends");
@@ -277,7 +275,7 @@ async fn follow(
     volume: VolumeId,
     terms: &Terms,
     mut tail: Tail,
-    queue: &broadcast::Sender<Arc<Outgoing>>,
+    backlogs: &[watch::Sender<Backlog>],
 ) -> Result<(), Unfit> {
     let mut ticks = tokio::time::interval(READ_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -313,58 +311,14 @@ async fn follow(
                 named.clone_from(&bases);
                 let label = inner.label(volume, &batch, bases, read_at).ok_or(Unfit::Gap)?;
                 let shipment = Shipment { label, packed: batch.packed };
-                drop(queue.send(Arc::new((shipment, batch.is_all.then_some(began)))));
+                let outgoing = Arc::new((shipment, batch.is_all.then_some(began)));
+                for backlog in backlogs {
+                    backlog.send_modify(|waiting| waiting.push(Arc::clone(&outgoing)));
+                }
                 if !batch.is_all {
                     ticks.reset_immediately();
                 }
             }
         }
     }
-}
-
-/// Sends shipments to one replica. After a failure it skips some: they would be of no use beyond the gap.
-async fn deliver(
-    inner: Arc<Inner>,
-    volume: VolumeId,
-    to: StoreId,
-    mut queue: broadcast::Receiver<Arc<Outgoing>>,
-) {
-    let mut failures = 0;
-    loop {
-        let why = match queue.recv().await {
-            Ok(outgoing) => match push(&inner, volume, to, &outgoing).await {
-                Ok(recovers) => {
-                    failures = if recovers { 0 } else { failures };
-                    continue;
-                }
-                Err(error) => error.to_string(),
-            },
-            Err(RecvError::Lagged(_)) => "it takes the log too slowly".to_owned(),
-            Err(RecvError::Closed) => return,
-        };
-        tracing::debug!(%volume, %to, why, "log shipping to a replica has a gap");
-        failures += 1;
-        let jitter = u64::from(inner.guid()[0]);
-        let skip = async { while !matches!(queue.recv().await, Err(RecvError::Closed)) {} };
-        drop(tokio::time::timeout(inner.config.schedule.back_off(failures, jitter), skip).await);
-    }
-}
-
-async fn push(
-    inner: &Inner,
-    volume: VolumeId,
-    to: StoreId,
-    (shipment, complete_at): &Outgoing,
-) -> Result<bool, ReplicateError> {
-    let Label { chain, contained_in, .. } = shipment.label;
-    let right = Right::Master(&*inner.fence, contained_in.epoch);
-    let outlet = inner.outlet(to);
-    let mut link = inner.link(to).await?;
-    let session = log::push(&mut link, &*inner.backend, volume, shipment, &right, &outlet);
-    let recovers = inner.bounded(volume, to, session).await?;
-    if let Some(at) = complete_at.filter(|_| recovers) {
-        inner.shipping.with_ledger(volume, |ledger| ledger.acknowledged(chain, to, at));
-        inner.tell_cover(volume);
-    }
-    Ok(recovers)
 }

@@ -96,13 +96,14 @@ async fn started(backend: impl Fn(u8) -> Arc<dyn Backend>) -> (Cluster, FakePost
 
 /// The first replica has the commits up to 102, and the second a newer snapshot and those up to 101.
 async fn with_uneven_replicas(backend: impl Fn(u8) -> Arc<dyn Backend>) -> Cluster {
-    let (cluster, mut server) = started(backend).await;
+    let (mut cluster, mut server) = started(backend).await;
     commit(&mut server, 100).await;
     cluster.nodes[0].to(&cluster.nodes[2]).await.expect("is sent");
     server.checkpoint().unwrap();
     commit(&mut server, 101).await;
     let away = cluster.net.nodes.lock().unwrap().remove(&cluster.nodes[2].id).unwrap();
     commit(&mut server, 102).await;
+    cluster.shipper.shutdown().await;
     cluster.net.nodes.lock().unwrap().insert(cluster.nodes[2].id, away);
     cluster
 }
@@ -178,4 +179,16 @@ async fn no_log_passes_either_fence() {
     commit(&mut server, 102).await;
     assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(100));
     assert_eq!(found_in(&cluster.fail_over(2, &[]).await), Some(101));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_was_away_gets_the_log_that_it_has_missed() {
+    let (mut cluster, mut server) = started(memory).await;
+    let away = cluster.net.nodes.lock().unwrap().remove(&cluster.nodes[1].id).unwrap();
+    for value in 100..110 {
+        commit(&mut server, value).await;
+    }
+    cluster.net.nodes.lock().unwrap().insert(cluster.nodes[1].id, away);
+    commit(&mut server, 110).await;
+    assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(110));
 }
