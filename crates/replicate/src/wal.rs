@@ -38,6 +38,8 @@ pub(crate) use tail::{Batch, Reading, Tail};
 pub(crate) enum Unfit {
     #[error("no PostgreSQL server runs in it")]
     NoServer,
+    #[error("its server is stopped")]
+    Stopped,
     #[error("it holds more than one database's files")]
     OtherFiles,
     #[error("its database has a tablespace or another link")]

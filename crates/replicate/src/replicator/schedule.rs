@@ -125,6 +125,7 @@ impl Schedule {
             Event::Written(volume) => self.written(now, volume),
             Event::EarlySuspended(volume, until) => self.suspend_early(volume, until),
             Event::Covered { volume, complete_at, until } => self.cover(volume, complete_at, until),
+            Event::BaseWanted(volume) => self.hasten_early(now, volume),
             Event::Looked(result) => self.looked(now, &result),
             Event::Readying(volume) => drop(self.taking.remove(&volume)),
             Event::Snapshotted(volume, result) => {

@@ -8,7 +8,7 @@
 //!
 //! Whatever fails here leaves the volume to its snapshots, which wait only on the replicas' own word.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,8 +34,10 @@ use delivery::{Backlog, deliver};
 use ledger::{Cover, Ledger};
 
 const READ_EVERY: Duration = Duration::from_millis(500);
-/// The wait before a volume is searched for a server. It keeps the first read of the log out of a failover.
-const START_DELAY: Duration = Duration::from_secs(2);
+/// The wait after a failover, whose files look like a running server's. It keeps a useless read of the log out of it.
+const FAILOVER_DELAY: Duration = Duration::from_secs(2);
+/// A server that does not run yet is looked for so many times, and then again after the next snapshot.
+const MAX_ATTEMPTS: usize = 20;
 /// The wait after a gap. The next attempt reads the log from its last checkpoint, and may meet the same obstacle.
 const GAP_DELAY: Duration = Duration::from_secs(10);
 /// Volumes that are searched at the same time.
@@ -54,6 +56,8 @@ struct State {
     ledgers: BTreeMap<VolumeId, Ledger>,
     /// A volume for each snapshot that is being taken.
     taking: Vec<VolumeId>,
+    /// The volumes whose next search follows a failover.
+    failed_over: BTreeSet<VolumeId>,
 }
 
 /// What a volume's log is shipped under. A change begins a new chain.
@@ -120,6 +124,7 @@ impl Replicator {
     /// A replica that does not answer in time keeps its log, which becomes a branch if this node lacked some of it.
     pub async fn gather_log(&self, volume: VolumeId, replicas: &[StoreId]) -> Option<WallTime> {
         let inner = &self.inner;
+        locked(&inner.shipping.state).failed_over.insert(volume);
         let end_of_log = || {
             blocking(&inner.backend, move |backend| match backend.shipped_log(volume)? {
                 Some(spool) if spool.is_used() => log::end_of_log(backend, &spool, volume),
@@ -237,37 +242,44 @@ pub(super) async fn run(inner: &Arc<Inner>) {
     }
 }
 
-/// Ships the log of the server that runs in a volume, if one does, until it stops or the terms change.
+/// Ships the log of the server in a volume, if it has one, until it stays down or the terms change.
 async fn ship(inner: Arc<Inner>, volume: VolumeId, terms: Terms) {
-    sleep(START_DELAY).await;
+    let has_failed_over = locked(&inner.shipping.state).failed_over.remove(&volume);
+    if has_failed_over {
+        sleep(FAILOVER_DELAY).await;
+    }
+    for _ in 0..MAX_ATTEMPTS {
+        match ship_one_run(&inner, volume, &terms).await {
+            Err(Unfit::Stopped | Unfit::NotPrimary | Unfit::Restarted) => sleep(READ_EVERY).await,
+            Err(Unfit::Gap) => return sleep(GAP_DELAY).await,
+            _ => return,
+        }
+    }
+}
+
+/// Ships the log of the server that runs now.
+async fn ship_one_run(inner: &Arc<Inner>, volume: VolumeId, terms: &Terms) -> Result<(), Unfit> {
     // The semaphore is never closed; if it were, one more search does no harm.
     let place = inner.shipping.searches.acquire().await.ok();
     let opened = blocking(&inner.backend, move |backend| match backend.shipped_log(volume)? {
         Some(_) => Ok(backend.live(volume)?.map(Tail::open)),
         None => Ok(None),
     });
-    let Ok(Some(opened)) = opened.await else { return };
+    let Ok(Some(opened)) = opened.await else { return Ok(()) };
     drop(place);
-    let tail = match opened {
-        Ok(tail) => tail,
-        Err(why) => return tracing::debug!(%volume, %why, "log shipping is not possible"),
-    };
+    let tail =
+        opened.inspect_err(|why| tracing::debug!(%volume, %why, "log shipping is not possible"))?;
     tracing::info!(%volume, "log shipping begins");
     let mut backlogs = Vec::new();
     let mut deliveries = JoinSet::new();
     for to in &terms.replicas {
         let backlog = watch::Sender::new(Backlog::default());
-        deliveries.spawn(deliver(Arc::clone(&inner), volume, *to, backlog.clone()));
+        deliveries.spawn(deliver(Arc::clone(inner), volume, *to, backlog.clone()));
         backlogs.push(backlog);
     }
-    let followed = follow(&inner, volume, &terms, tail, &backlogs).await;
+    let followed = follow(inner, volume, terms, tail, &backlogs).await;
     inner.set_chain(volume, None);
-    if let Err(why) = followed {
-        tracing::info!(%volume, %why, "log shipping ends");
-        if matches!(why, Unfit::Gap) {
-            sleep(GAP_DELAY).await;
-        }
-    }
+    followed.inspect_err(|why| tracing::info!(%volume, %why, "log shipping ends"))
 }
 
 async fn follow(
@@ -306,6 +318,7 @@ async fn follow(
             Reading::NewChain(position) => {
                 tracing::debug!(%volume, position, "log shipping waits for a snapshot");
                 inner.set_chain(volume, Some(Ledger::new(inner.guid(), terms.epoch, position)));
+                inner.tell(Event::BaseWanted(volume));
             }
             Reading::Records(batch) => {
                 named.clone_from(&bases);

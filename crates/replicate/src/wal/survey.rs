@@ -69,6 +69,9 @@ impl Survey {
             if survey.directory.is_none() && inspect(LOCK_FILE).is_ok() {
                 survey.directory = Some(path.clone());
             }
+            if survey.directory.is_none() && inspect(b"PG_VERSION").is_ok() {
+                return Err(Unfit::Stopped);
+            }
             for entry in Dir::read_from(&directory).map_err(io::Error::from)? {
                 let entry = entry.map_err(io::Error::from)?;
                 let name = entry.file_name().to_bytes();

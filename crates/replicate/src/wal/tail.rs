@@ -168,8 +168,7 @@ fn open_segment(volume: &Root, path: Vec<u8>, open: &mut Option<Segment>) -> io:
 }
 
 fn lock_file(volume: &Root, directory: &[u8]) -> Result<Signature, Unfit> {
-    let file =
-        mirror::open(volume, &join(directory, LOCK_FILE)).map_err(|_gone| Unfit::NoServer)?;
+    let file = mirror::open(volume, &join(directory, LOCK_FILE)).map_err(|_gone| Unfit::Stopped)?;
     Ok(survey::signature(&fstat(file).map_err(io::Error::from)?))
 }
 

@@ -155,7 +155,7 @@ fn no_record_is_shipped_after_a_change_that_the_log_does_not_cover() {
         ("Skipping", |rig, _| rig.server.append(records::SWITCH, 1, 0).map(drop).unwrap()),
         ("OtherFiles", |_, data| write(data, "../../upload")),
         ("Link", |_, data| symlink("/elsewhere", data.join("pg_tblspc/16385")).unwrap()),
-        ("NoServer", |_, data| fs::remove_file(data.join("postmaster.pid")).unwrap()),
+        ("Stopped", |_, data| fs::remove_file(data.join("postmaster.pid")).unwrap()),
         ("Restarted", |rig, data| rig.server = FakePostgres::start(data).unwrap()),
         ("Restarted", |_, data| write(data, "pg_wal/000000020000000000000001")),
         ("Settings", |_, data| {
@@ -172,6 +172,14 @@ fn no_record_is_shipped_after_a_change_that_the_log_does_not_cover() {
         let found = format!("{:?}", rig.tail.read(false));
         assert!(found.contains(&format!("({expected}")), "case {number}: {found}");
     }
+}
+
+#[test]
+fn a_stopped_server_is_told_from_other_files() {
+    let rig = Rig::new();
+    fs::write(rig.data().join("PG_VERSION"), "18").unwrap();
+    fs::remove_file(rig.data().join("postmaster.pid")).unwrap();
+    assert!(matches!(Tail::open(rig.folder.path().join("live")), Err(Unfit::Stopped)));
 }
 
 #[test]

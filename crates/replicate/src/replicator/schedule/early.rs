@@ -20,6 +20,8 @@ const SHARE: u32 = 10;
 pub(super) const MIN_GAP: Duration = Duration::from_secs(1);
 /// So much waiting is forgiven after a quiet time.
 const CREDIT: Duration = Duration::from_secs(3);
+/// The least time between two that are hastened. A volume may end each chain of its log as soon as that begins.
+const HASTENED_GAP: Duration = Duration::from_secs(10);
 
 /// What decides a volume's next early snapshot.
 #[derive(Debug, Default)]
@@ -29,6 +31,9 @@ pub(super) struct Early {
     written_at: Option<BootTime>,
     /// Whether the snapshot that waits for a place is an early one.
     is_next: bool,
+    /// Whether the next one ignores the debts, and from when another may.
+    is_hastened: bool,
+    may_hasten_at: BootTime,
     suspended_until: BootTime,
     by_cost: Debt,
     by_count: Debt,
@@ -39,6 +44,7 @@ impl Early {
     /// A snapshot begins, and will hold what was written. Returns whether it is an early one.
     pub(super) fn begin(&mut self) -> bool {
         self.written_at = None;
+        self.is_hastened = false;
         std::mem::take(&mut self.is_next)
     }
 }
@@ -71,8 +77,9 @@ impl Master {
         let Early { is_allowed, written_at, suspended_until, by_cost, by_count, .. } = &self.early;
         let settled = self.covered_until.max((*written_at)? + SETTLE);
         let is_ready = *is_allowed && matches!(self.stage, Stage::Rests(_)) && self.is_open();
-        (is_ready && self.has_use_for_early())
-            .then(|| settled.max(*suspended_until).max(by_cost.0).max(by_count.0))
+        let paid_at =
+            if self.early.is_hastened { BootTime::ZERO } else { by_cost.0.max(by_count.0) };
+        (is_ready && self.has_use_for_early()).then(|| settled.max(*suspended_until).max(paid_at))
     }
 }
 
@@ -81,6 +88,15 @@ impl Schedule {
         let Some(master) = self.masters.get_mut(&volume) else { return };
         master.early.written_at.get_or_insert(now);
         self.plan_early(volume);
+    }
+
+    pub(super) fn hasten_early(&mut self, now: BootTime, volume: VolumeId) {
+        let Some(master) = self.masters.get_mut(&volume) else { return };
+        if master.early.may_hasten_at <= now {
+            master.early.is_hastened = true;
+            master.early.may_hasten_at = now + HASTENED_GAP;
+            self.plan_early(volume);
+        }
     }
 
     pub(super) fn suspend_early(&mut self, volume: VolumeId, until: BootTime) {

@@ -48,6 +48,8 @@ pub(crate) enum Event {
     EarlySuspended(VolumeId, BootTime),
     /// Every replica has all writes up to `complete_at`, and no snapshot is needed before `until`.
     Covered { volume: VolumeId, complete_at: BootTime, until: BootTime },
+    /// A shipped log is of no use until the volume has another snapshot.
+    BaseWanted(VolumeId),
     /// The query ended: of those asked about, these may have changed.
     Looked(Result<BTreeSet<VolumeId>, String>),
     /// The volume's service is readied for a snapshot. That may take long, and others do not wait for it.

@@ -192,3 +192,13 @@ async fn a_replica_that_was_away_gets_the_log_that_it_has_missed() {
     commit(&mut server, 110).await;
     assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(110));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_snapshot_after_a_restart_of_the_server_is_a_base() {
+    let (mut cluster, _crashed) = started(memory).await;
+    let mut server = FakePostgres::start(&cluster.live).unwrap();
+    sleep(Duration::from_millis(1100)).await;
+    cluster.snapshot().await;
+    commit(&mut server, 100).await;
+    assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(100));
+}

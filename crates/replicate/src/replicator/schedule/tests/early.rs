@@ -146,3 +146,16 @@ fn a_covered_volume_has_no_snapshots_until_its_cover_lapses_or_is_ended() {
         assert_eq!(progress.replicas[&A].whole_until, Some(at(58_500)));
     }
 }
+
+#[test]
+fn a_new_chain_gets_its_base_at_once_but_not_again_and_again() {
+    let mut core = quiet(&[A], true);
+    core.step(at(11_000), EVEN, Event::Written(V));
+    core.step(at(11_100), EVEN, Event::Tick);
+    for (now, seq, expected) in [(12_000, 2, &[Command::Early(V)][..]), (13_000, 3, &[])] {
+        core.step(at(now - 500), EVEN, Event::Written(V));
+        core.step(at(now), EVEN, taken(seq));
+        assert_eq!(core.step(at(now), EVEN, sent(A, seq)), [], "it has been costly");
+        assert_eq!(core.step(at(now), EVEN, Event::BaseWanted(V)), expected);
+    }
+}
