@@ -12,7 +12,10 @@ use super::{control, join};
 use crate::error::{BackendError, Result};
 use crate::file_tree::Tree;
 use crate::fs::beneath::Root;
-use crate::fs::{failpoint, mirror};
+use crate::fs::{failpoint, mirror, page_cache};
+
+/// The most segments that stay open while the disk takes them.
+const MAX_OPEN: usize = 32;
 
 /// Where a server's log is in its volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,35 +66,47 @@ impl Layout {
 /// Writes records, in their order, into the log of a server that does not run.
 pub(super) struct Writer<'a> {
     volume: &'a Root,
-    open: Option<(Vec<u8>, File)>,
+    /// Those that are not durable yet, oldest first.
+    open: Vec<(Vec<u8>, File)>,
 }
 
 impl<'a> Writer<'a> {
     pub(super) const fn new(volume: &'a Root) -> Self {
-        Self { volume, open: None }
+        Self { volume, open: Vec::new() }
     }
 
     pub(super) fn write(&mut self, layout: &Layout, start: u64, records: &[u8]) -> Result<()> {
         for (position, piece) in layout.pieces(start, records) {
             let (path, offset) = layout.locate(position);
             let failed = |error| BackendError::io("write", self.volume.display(&path), error);
-            let file = match self.open.take_if(|(open, _)| *open == path) {
+            let file = match self.open.pop_if(|(open, _)| *open == path) {
                 Some((_, file)) => file,
                 None => {
-                    self.sync()?;
+                    self.finish_segment()?;
                     open(self.volume, layout, &path).map_err(failed)?
                 }
             };
             write(&file, position, offset, piece).map_err(failed)?;
-            self.open = Some((path, file));
+            self.open.push((path, file));
         }
         Ok(())
     }
 
+    /// Has the disk take a segment while the next is filled.
+    fn finish_segment(&mut self) -> Result<()> {
+        if let Some((_, file)) = self.open.last() {
+            let _left_to_the_sync = page_cache::begin_writing(file);
+        }
+        if self.open.len() < MAX_OPEN { Ok(()) } else { self.sync() }
+    }
+
     /// Makes all that was written durable. On btrfs, that includes the name of a new file.
     pub(super) fn sync(&mut self) -> Result<()> {
-        let Some((path, file)) = self.open.take() else { return Ok(()) };
-        file.sync_all().map_err(|error| BackendError::io("sync", self.volume.display(&path), error))
+        for (path, file) in std::mem::take(&mut self.open) {
+            file.sync_all()
+                .map_err(|error| BackendError::io("sync", self.volume.display(&path), error))?;
+        }
+        Ok(())
     }
 }
 
