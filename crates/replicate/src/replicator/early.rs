@@ -1,4 +1,4 @@
-//! Connects the backend's reports of writes to the schedule, and marks the early snapshots that follow.
+//! Connects the backend's reports of writes to the schedule and to log shipping, and marks the early snapshots that follow.
 
 use std::sync::Arc;
 use std::task::Wake;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flocker_base::{Epoch, VolumeId, WallTime};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::schedule::Event;
 use super::{Inner, Replicator};
@@ -21,11 +22,16 @@ impl Replicator {
     }
 }
 
-struct OnWrite(mpsc::Sender<Event>, VolumeId);
+struct OnWrite {
+    events: mpsc::Sender<Event>,
+    volume: VolumeId,
+    written: CancellationToken,
+}
 
 impl Wake for OnWrite {
     fn wake(self: Arc<Self>) {
-        let _left_to_the_poll = self.0.try_send(Event::Written(self.1));
+        let _left_to_the_poll = self.events.try_send(Event::Written(self.volume));
+        self.written.cancel();
     }
 }
 
@@ -36,11 +42,15 @@ impl Inner {
         if !self.duties.borrow().get(&volume).is_some_and(|duty| duty.early) {
             return;
         }
-        let waker = Arc::new(OnWrite(self.events.clone(), volume)).into();
+        let written = CancellationToken::new();
+        let on_write = OnWrite { events: self.events.clone(), volume, written: written.clone() };
+        let waker = Arc::new(on_write).into();
         let watched = blocking(&self.backend, move |backend| backend.watch(volume, waker)).await;
         if let Err(error) = watched {
             tracing::debug!(%volume, %error, "cannot watch a volume for writes");
+            written.cancel();
         }
+        self.shipping.watched(volume, written);
     }
 
     /// The guid of an early snapshot, which may supersede the previous one if no other has come between them.

@@ -17,6 +17,7 @@ use flocker_base::{BootTime, Epoch, Head, StoreId, VolumeId, WallTime};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Replicator};
@@ -58,6 +59,8 @@ struct State {
     taking: Vec<VolumeId>,
     /// The volumes whose next search follows a failover.
     failed_over: BTreeSet<VolumeId>,
+    /// Each is cancelled by the first write since its volume was last watched.
+    writes: BTreeMap<VolumeId, CancellationToken>,
 }
 
 /// What a volume's log is shipped under. A change begins a new chain.
@@ -96,6 +99,14 @@ impl Shipping {
             ledger.snapshotted(began, snapshot);
         }
         taken
+    }
+
+    /// Says that a watch has begun, which cancels this token at the volume's next write. It replaces the last watch.
+    pub(super) fn watched(&self, volume: VolumeId, written: CancellationToken) {
+        let replaced = locked(&self.state).writes.insert(volume, written);
+        if let Some(replaced) = replaced {
+            replaced.cancel();
+        }
     }
 
     fn with_ledger<T>(&self, volume: VolumeId, work: impl FnOnce(&mut Ledger) -> T) -> Option<T> {
@@ -182,6 +193,12 @@ impl Inner {
         }
     }
 
+    /// Returns when the volume's newest snapshot is another. Cancel safe.
+    async fn head_leaves(&self, volume: VolumeId, head: Option<(Head, WallTime)>) {
+        let mut heads = self.heads.subscribe();
+        drop(heads.wait_for(|heads| heads.get(&volume).copied() != head).await);
+    }
+
     async fn link(&self, peer: StoreId) -> Result<Link<Box<dyn Stream>>, ReplicateError> {
         Ok(Link::new(self.open(peer).await?, self.config.session.clone()))
     }
@@ -222,6 +239,9 @@ pub(super) async fn run(inner: &Arc<Inner>) {
             .filter_map(|(volume, duty)| Some((*volume, Terms::of(duty)?)))
             .collect();
         attempts.retain(|volume, (.., task)| wanted.contains_key(volume) || !task.is_finished());
+        locked(&inner.shipping.state)
+            .writes
+            .retain(|volume, _| attempts.contains_key(volume) || wanted.contains_key(volume));
         for (volume, terms) in wanted {
             let head = newest.get(&volume).map(|(head, _)| *head);
             let is_due = attempts.get(&volume).is_none_or(|(tried, at, task)| {
@@ -292,14 +312,17 @@ async fn follow(
     let mut ticks = tokio::time::interval(READ_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut named: Vec<Base> = Vec::new();
+    let mut duties = inner.duties.subscribe();
     loop {
         ticks.tick().await;
-        if inner.duties.borrow().get(&volume).and_then(Terms::of).as_ref() != Some(terms) {
+        if duties.borrow_and_update().get(&volume).and_then(Terms::of).as_ref() != Some(terms) {
             return Ok(());
         }
         if inner.fence.may_write(volume) != Some(terms.epoch) {
             continue;
         }
+        let written = locked(&inner.shipping.state).writes.get(&volume).cloned();
+        let head = inner.heads.borrow().get(&volume).copied();
         // Only a read that begins after a snapshot shows that the chain has outlasted it.
         let known = inner.shipping.with_ledger(volume, |it| (it.bases(), it.is_ahead_of_base()));
         let (bases, is_ahead) = known.unwrap_or_default();
@@ -310,7 +333,16 @@ async fn follow(
         let reading;
         (reading, tail) = read.await.map_err(std::io::Error::other)?;
         match reading? {
-            Reading::Nothing => {}
+            Reading::Nothing => {
+                let Some(written) = written else { continue };
+                // A write that is not reported shows in the next snapshot.
+                tokio::select! {
+                    biased;
+                    () = written.cancelled() => {}
+                    () = inner.head_leaves(volume, head) => {}
+                    _ = duties.changed() => {}
+                }
+            }
             Reading::Skipping => {
                 inner.set_chain(volume, None);
                 ticks.reset_immediately();

@@ -94,6 +94,14 @@ async fn started(backend: impl Fn(u8) -> Arc<dyn Backend>) -> (Cluster, FakePost
     (cluster, server)
 }
 
+/// The same in memory, with each node's storage.
+async fn started_in_memory() -> (Cluster, FakePostgres, [Arc<MemoryBackend>; 3]) {
+    let storage = [(); 3].map(|()| Arc::new(MemoryBackend::new().unwrap()));
+    let backend = |number: u8| storage[usize::from(number) - 1].clone() as Arc<dyn Backend>;
+    let (cluster, server) = started(backend).await;
+    (cluster, server, storage)
+}
+
 /// The first replica has the commits up to 102, and the second a newer snapshot and those up to 101.
 async fn with_uneven_replicas(backend: impl Fn(u8) -> Arc<dyn Backend>) -> Cluster {
     let (mut cluster, mut server) = started(backend).await;
@@ -201,4 +209,19 @@ async fn the_first_snapshot_after_a_restart_of_the_server_is_a_base() {
     cluster.snapshot().await;
     commit(&mut server, 100).await;
     assert_eq!(found_in(&cluster.fail_over(1, &[]).await), Some(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_log_is_not_read_until_a_write_is_reported() {
+    let (cluster, mut server, storage) = started_in_memory().await;
+    let [master, replica, _] = &cluster.nodes;
+    master.replicator.inner.watch(V).await;
+    sleep(Duration::from_secs(2)).await;
+    let base = *replica.guids().last().unwrap();
+    let before = replica.shipments(base);
+    commit(&mut server, 100).await;
+    assert_eq!(replica.shipments(base), before);
+    storage[0].report_write(V);
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(replica.shipments(base), before + 1);
 }
