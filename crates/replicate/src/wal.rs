@@ -30,7 +30,7 @@ mod tests;
 
 pub(crate) use shipment::{Base, Label, MAX_BASES, MAX_PACKED_BYTES, Shipment};
 pub use spool::Spool;
-pub(crate) use spool::{Held, Unmerged};
+pub(crate) use spool::{Held, Occasion, Unmerged};
 pub(crate) use tail::{Batch, Reading, Tail};
 
 /// Why a volume's log is not shipped.

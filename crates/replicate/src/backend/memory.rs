@@ -21,7 +21,7 @@ use crate::model::{
 };
 use crate::retention::Retention;
 use crate::space::PoolSpace;
-use crate::wal::Spool;
+use crate::wal::{Occasion, Spool};
 
 mod failures;
 mod gate;
@@ -296,8 +296,7 @@ impl Backend for MemoryBackend {
     fn settle(&self, volume: VolumeId) -> Result<()> {
         self.may(Operation::Settle)?;
         self.with(volume, |memory| {
-            let newest = memory.line.last().map(|kept| kept.info.head.epoch);
-            self.review_shipped(volume, memory, |epoch| Some(epoch) < newest)?;
+            self.review_shipped(volume, memory, Occasion::Routine)?;
             self.bring(volume, memory)
         })
     }

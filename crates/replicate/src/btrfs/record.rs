@@ -396,9 +396,9 @@ impl Record {
     }
 
     /// Takes those snapshots off the main line that need not be kept, and answers them.
-    pub(super) fn prune(&mut self, retention: &Retention) -> Vec<Guid> {
+    pub(super) fn prune(&mut self, retention: &Retention, base_of_log: Option<Guid>) -> Vec<Guid> {
         let pins = retention.pins(&self.pinned);
-        let needed: Vec<Guid> = self.rests_on().into_iter().collect();
+        let needed: Vec<Guid> = self.rests_on().into_iter().chain(base_of_log).collect();
         let doomed = retention.doomed(&self.line, &pins, &needed);
         if !doomed.is_empty() {
             self.line.retain(|info| !doomed.contains(&info.guid));

@@ -9,12 +9,18 @@ use super::{nested, subvolume};
 use crate::error::{BackendError, Result};
 use crate::model::{Destroy, Guid, Usage};
 use crate::retention::Retention;
+use crate::wal::Occasion;
 
 impl Volume {
     pub(super) fn prune(&self, retention: &Retention) -> Result<usize> {
         let mut work = self.work();
+        let base_of_log =
+            self.review_shipped(&mut work, Occasion::Routine).unwrap_or_else(|error| {
+                tracing::warn!(volume = %self.id, %error, "cannot read the shipped log");
+                None
+            });
         let mut record = Record::clone(&self.record());
-        let gone = record.prune(retention);
+        let gone = record.prune(retention, base_of_log);
         if !gone.is_empty() {
             self.do_without(&mut work, record, &gone)?;
         }

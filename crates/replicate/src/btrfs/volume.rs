@@ -33,7 +33,7 @@ use super::{checkpoint, ioctl, log, nested, shipped, subvolume};
 use crate::error::{BackendError, Result};
 use crate::fs::mirror::Mirror;
 use crate::model::Guid;
-use crate::wal::Spool;
+use crate::wal::{Occasion, Spool};
 
 pub(super) const STAGED: &str = "staged";
 
@@ -313,7 +313,7 @@ impl Volume {
         let record = self.record();
         match (record.live, record.newest()) {
             (Live::Standing, Some(newest)) if incoming.is_none() => {
-                self.review_shipped(&mut work, |epoch| epoch < newest.head.epoch)?;
+                self.review_shipped(&mut work, Occasion::Routine)?;
                 self.prepare(&mut work, Some(&newest.guid))
             }
             _ => Ok(()),
@@ -334,7 +334,7 @@ impl Volume {
             self.writable()?;
             return self.mount_log().map(|()| live);
         }
-        self.review_shipped(&mut work, |_| true)?;
+        self.review_shipped(&mut work, Occasion::Promotion)?;
         let mut record = Record::clone(&self.record());
         let base = record.newest().map(|info| info.guid);
         self.clear_live()?;
@@ -351,19 +351,18 @@ impl Volume {
             Some(guid) => subvolume::snapshot(&self.snapshot_path(guid), &live, false)?,
             None => subvolume::create(&live)?,
         }
-        if let Some(base) = base
-            && let Err(error) = self.shipped.apply(base, &live)
-        {
-            // The part that was written may have filled the pool, which other volumes need.
-            return self.clear_live().and(Err(error));
+        let added = base.map(|base| self.add_shipped(base, &live)).transpose()?.flatten();
+        if let Some(limit) = record.limit_bytes {
+            // The last master had recycled old segments for this log, and the snapshot still has those.
+            subvolume::limit(&live, Some(limit.saturating_add(added.unwrap_or(0))))?;
         }
-        if record.limit_bytes.is_some() {
-            subvolume::limit(&live, record.limit_bytes)?;
-        }
+        let used = added.and(record.newest()).map(|info| info.head.epoch);
         record.live = Live::Writable { base };
         self.commit(&mut work, record)?;
         work.calm = 0;
-        self.shipped.clear();
+        if let Some(epoch) = used {
+            self.shipped.clear(epoch);
+        }
         Ok(live)
     }
 

@@ -136,13 +136,13 @@ impl Replicator {
     pub async fn gather_log(&self, volume: VolumeId, replicas: &[StoreId]) -> Option<WallTime> {
         let inner = &self.inner;
         locked(&inner.shipping.state).failed_over.insert(volume);
-        let end_of_log = || {
-            blocking(&inner.backend, move |backend| match backend.shipped_log(volume)? {
-                Some(spool) if spool.is_used() => log::end_of_log(backend, &spool, volume),
-                _ => Ok(None),
-            })
-        };
-        let (base, last) = end_of_log().await.ok()??;
+        let spool =
+            blocking(&inner.backend, move |backend| backend.shipped_log(volume)).await.ok()??;
+        let own = Arc::clone(&spool);
+        let end_of_log = blocking(&inner.backend, move |backend| {
+            if own.is_used() { log::end_of_log(backend, &own, volume) } else { Ok(None) }
+        });
+        let (base, last) = end_of_log.await.ok()??;
         let position = last.map_or(0, |last| last.end);
         let mut pulls = JoinSet::new();
         for from in replicas.iter().copied() {
@@ -162,13 +162,15 @@ impl Replicator {
             });
         }
         while pulls.join_next().await.is_some() {}
-        Some(end_of_log().await.ok()??.1?.read_at)
+        let last =
+            blocking(&inner.backend, move |backend| log::recoverable(backend, &spool, volume));
+        Some(last.await.ok()??.read_at)
     }
 }
 
 impl Inner {
     /// What a volume's shipped log does for it now.
-    fn cover(&self, volume: VolumeId) -> Cover {
+    pub(super) fn cover(&self, volume: VolumeId) -> Cover {
         let duty = self.duties.borrow().get(&volume).filter(|duty| duty.early).cloned();
         let cover = duty.and_then(|duty| {
             self.shipping

@@ -77,7 +77,7 @@ pub(crate) async fn take<S: Stream>(
         let spool = spool(backend, volume)?;
         spool.add(volume, &shipment)?;
         let Label { chain, end, .. } = shipment.label;
-        let last = end_of_log(backend, &spool, volume)?.and_then(|(_, last)| last);
+        let last = recoverable(backend, &spool, volume)?;
         Ok(last.is_some_and(|last| last.chain == chain && last.end >= end))
     })
     .await?;
@@ -95,6 +95,19 @@ pub(crate) fn end_of_log(
 ) -> Stored<Option<(Guid, Option<Label>)>> {
     let Some(newest) = backend.list(volume)?.pop() else { return Ok(None) };
     Ok(Some((newest.guid, spool.run(newest.guid)?.pop())))
+}
+
+/// The last shipment that a promotion would use. There is none unless the pool has room for the log, and for as much
+/// again that its recovery writes.
+pub(crate) fn recoverable(
+    backend: &dyn Backend,
+    spool: &Spool,
+    volume: VolumeId,
+) -> Stored<Option<Label>> {
+    let Some((base, last)) = end_of_log(backend, spool, volume)? else { return Ok(None) };
+    let needed = 2 * spool.length(base)?;
+    let has_room = backend.pool_space()?.is_none_or(|pool| needed <= pool.room_for_replicas());
+    Ok(last.filter(|_| has_room))
 }
 
 /// Fetches what another replica has of the log that continues a snapshot, beyond a position.

@@ -37,12 +37,21 @@ pub struct Spool {
 
 /// A volume's snapshots, for [`Spool::review`].
 pub(crate) struct Held<'a> {
-    pub(crate) newest: Guid,
+    pub(crate) newest: &'a SnapshotInfo,
     /// The newest snapshot's files.
     pub(crate) tree: &'a dyn Tree,
     pub(crate) lineage: &'a [Ancestor],
     /// Those of branches too.
     pub(crate) all: Vec<&'a SnapshotInfo>,
+}
+
+/// Why a spool is reviewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The epoch of the newest snapshot may still go on.
+    Routine,
+    /// All epochs have ended, and the log that continues the newest snapshot is about to be used.
+    Promotion,
 }
 
 /// Log that the volume's line has gone on without. With its base, it becomes a branch.
@@ -114,47 +123,60 @@ impl Spool {
         Ok(())
     }
 
+    /// How many bytes of log continue a snapshot.
+    pub(crate) fn length(&self, snapshot: Guid) -> Result<u64> {
+        Ok(self.run(snapshot)?.iter().map(|label| label.end - label.start).sum())
+    }
+
     /// Removes the shipments that a snapshot has superseded. Those of epochs that have ended go too, once `keep` has
     /// made a branch of what the newest snapshot lacks. Log that continues the newest snapshot stays.
+    ///
+    /// If `keep` fails, nothing is removed. The answer is then the snapshot that it will need for another attempt.
     pub(crate) fn review(
         &self,
         mut held: Held<'_>,
-        has_ended: impl Fn(Epoch) -> bool,
+        occasion: Occasion,
         keep: impl FnOnce(Unmerged) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<Option<Guid>> {
+        let current = held.newest.head.epoch;
+        let has_ended = |epoch: Epoch| occasion != Occasion::Routine || epoch < current;
         let is_superseded = |label: &Label| label.is_superseded(held.lineage);
         let is_old = |label: &Label| has_ended(label.contained_in.epoch);
         let is_open = |label: &Label| is_old(label) && !is_superseded(label);
         if !self.with_labels(|labels| Ok(labels.iter().any(is_open)))? {
-            return self.remove(is_superseded);
+            return self.remove(is_superseded).map(|()| None);
         }
         // Superseded shipments are still needed here: the snapshot that has them may never have come.
         held.all.sort_by_key(|info| Reverse(info.head));
         for base in held.all.iter().filter(|info| has_ended(info.head.epoch)) {
             let run = self.run(base.guid)?;
             let Some(last) = run.iter().rfind(|label| label.end > label.start) else { continue };
-            if base.guid == held.newest {
-                return Ok(());
+            if base.guid == held.newest.guid {
+                return Ok(None);
             }
             let unmerged = unmerged(base, last);
             let is_kept = is_superseded(last)
                 || held.all.iter().any(|info| info.guid == unmerged.snapshot.guid)
                 || last.layout.has_end(held.tree, last.start, &self.records(last)?);
             if !is_kept {
+                let branch = unmerged.name.clone();
+                if let Err(error) = keep(unmerged) {
+                    tracing::warn!(volume = %base.volume, %error, "cannot save shipped log as a branch yet");
+                    return Ok(Some(base.guid));
+                }
                 tracing::warn!(
-                    volume = %base.volume, branch = unmerged.name,
+                    volume = %base.volume, branch,
                     "shipped log that is not in the master's history is saved as a branch"
                 );
-                keep(unmerged)?;
             }
             break;
         }
-        self.remove(|label| is_old(label) || is_superseded(label))
+        self.remove(|label| is_old(label) || is_superseded(label)).map(|()| None)
     }
 
-    /// Removes all shipments. One that stays costs only space, until a snapshot supersedes it.
-    pub(crate) fn clear(&self) {
-        if let Err(error) = self.remove(|_| true) {
+    /// Removes the shipments of this epoch and of later ones. One that stays costs only space, until the next review.
+    pub(crate) fn clear(&self, from: Epoch) {
+        if let Err(error) = self.remove(|label| label.contained_in.epoch >= from) {
             tracing::warn!(%error, "cannot remove shipped log that is no longer needed");
         }
     }

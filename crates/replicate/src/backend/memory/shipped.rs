@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use flocker_base::VolumeId;
 use flocker_base::sync::locked;
-use flocker_base::{Epoch, VolumeId};
 
 use super::MemoryBackend;
 use super::line::{Kept, Memory};
 use super::tree::{Opened, Tree, read_tree, write_tree};
 use crate::error::{BackendError, Result};
-use crate::wal::{Held, Spool, Unmerged};
+use crate::model::Guid;
+use crate::wal::{Held, Occasion, Spool, Unmerged};
 
 impl MemoryBackend {
     pub(super) fn spool(&self, volume: VolumeId) -> Arc<Spool> {
@@ -19,11 +20,12 @@ impl MemoryBackend {
 
     /// Adds the shipped log to the live directory of a replica that is being promoted.
     pub(super) fn add_shipped(&self, volume: VolumeId, memory: &mut Memory) -> Result<()> {
-        let Some(newest) = memory.newest().filter(|_| !memory.writable) else { return Ok(()) };
-        self.review_shipped(volume, memory, |_| true)?;
+        let newest = memory.line.last().map(|kept| kept.info.ancestor());
+        let Some(newest) = newest.filter(|_| !memory.writable) else { return Ok(()) };
+        self.review_shipped(volume, memory, Occasion::Promotion)?;
         let spool = self.spool(volume);
-        spool.apply(newest, &self.folder(volume))?;
-        spool.clear();
+        spool.apply(newest.guid, &self.folder(volume))?;
+        spool.clear(newest.head.epoch);
         Ok(())
     }
 
@@ -32,22 +34,22 @@ impl MemoryBackend {
         &self,
         volume: VolumeId,
         memory: &mut Memory,
-        has_ended: impl Fn(Epoch) -> bool,
-    ) -> Result<()> {
+        occasion: Occasion,
+    ) -> Result<Option<Guid>> {
         let spool = self.spool(volume);
         if !spool.is_used() {
-            return Ok(());
+            return Ok(None);
         }
         let before = memory.clone();
-        let Some(newest) = before.line.last() else { return Ok(()) };
+        let Some(newest) = before.line.last() else { return Ok(None) };
         let branches = before.branches.iter().flat_map(|branch| &branch.snapshots);
         let held = Held {
-            newest: newest.info.guid,
+            newest: &newest.info,
             tree: &Opened(newest.tree.clone()),
             lineage: &before.lineage,
             all: before.line.iter().chain(branches).map(|kept| &kept.info).collect(),
         };
-        spool.review(held, has_ended, |Unmerged { base, name, snapshot }| {
+        spool.review(held, occasion, |Unmerged { base, name, snapshot }| {
             let kept = before.find(&base).ok_or(BackendError::NoSnapshot { volume, guid: base })?;
             let copy =
                 tempfile::tempdir().map_err(|e| BackendError::io("create", "temporary", e))?;

@@ -27,8 +27,8 @@ pub(super) struct Mark {
 
 /// Every replica has all writes up to `complete_at`, and no snapshot is needed before `until`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cover {
-    pub(super) complete_at: BootTime,
+pub(in crate::replicator) struct Cover {
+    pub(in crate::replicator) complete_at: BootTime,
     pub(super) until: BootTime,
 }
 

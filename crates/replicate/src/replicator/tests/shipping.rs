@@ -3,9 +3,9 @@
 use tokio::time::sleep;
 
 use super::*;
-use crate::FolderTree;
 use crate::btrfs::tests::Disk;
 use crate::wal::fake::{FakePostgres, recovered};
+use crate::{FolderTree, PoolSpace};
 
 mod postgres;
 
@@ -136,6 +136,10 @@ fn memory(_number: u8) -> Arc<dyn Backend> {
     Arc::new(MemoryBackend::new().unwrap())
 }
 
+fn on(disk: &Disk) -> impl Fn(u8) -> Arc<dyn Backend> {
+    move |number| Arc::new(disk.backend(&number.to_string())) as Arc<dyn Backend>
+}
+
 #[tokio::test(start_paused = true)]
 async fn failovers_in_memory_keep_the_shipped_log() {
     fail_over_in_each_way(memory).await;
@@ -144,8 +148,7 @@ async fn failovers_in_memory_keep_the_shipped_log() {
 #[tokio::test(start_paused = true)]
 async fn failovers_on_btrfs_keep_the_shipped_log_as_root() {
     let disk = Disk::new(512);
-    let backend = |number: u8| Arc::new(disk.backend(&number.to_string())) as Arc<dyn Backend>;
-    fail_over_in_each_way(backend).await;
+    fail_over_in_each_way(on(&disk)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,4 +227,55 @@ async fn an_idle_log_is_not_read_until_a_write_is_reported() {
     storage[0].report_write(V);
     sleep(Duration::from_millis(1)).await;
     assert_eq!(replica.shipments(base), before + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_without_room_for_its_log_does_not_claim_to_recover() {
+    let (cluster, mut server, storage) = started_in_memory().await;
+    let replica = &cluster.nodes[1];
+    let cover = || cluster.nodes[0].replicator.inner.cover(V);
+    commit(&mut server, 100).await;
+    let before = cover().complete_at;
+    storage[1].set_space(PoolSpace { used_bytes: 1 << 30, free_bytes: 1 << 20 });
+    commit(&mut server, 101).await;
+    assert_eq!(cover().complete_at, before);
+    assert_eq!(replica.replicator.gather_log(V, &[]).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_does_not_fit_is_left_out_and_becomes_a_branch_later_as_root() {
+    let disk = Disk::new(512);
+    let (mut cluster, mut server) = started(on(&disk)).await;
+    commit(&mut server, 100).await;
+    let storage = Arc::clone(&cluster.nodes[1].backend);
+    let filler = tempfile::tempfile_in(disk.path()).unwrap();
+    while storage.pool_space().unwrap().unwrap().free_bytes > 12 << 20 {
+        let end = filler.metadata().unwrap().len();
+        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), end, 1 << 20).unwrap();
+    }
+    let live = cluster.fail_over(1, &[]).await;
+    assert!(found_in(&live).unwrap() < 100);
+
+    let master = &cluster.nodes[1];
+    let base = *master.guids().last().unwrap();
+    master.replicator.snapshot_as_is(V).await.unwrap();
+    assert!(!master.replicator.remove(V, base).await.unwrap(), "the log needs it");
+    drop(filler);
+    storage.reclaim().unwrap();
+    assert!(master.replicator.remove(V, base).await.unwrap());
+    assert_eq!(master.branched(), [Some(100)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_beyond_the_volumes_size_lets_its_server_start_as_root() {
+    let disk = Disk::new(512);
+    let (mut cluster, mut server) = started(on(&disk)).await;
+    // The pool keeps accounts from the first limit of a writable volume on.
+    cluster.nodes[0].backend.limit(V, Some(1 << 30)).unwrap();
+    cluster.nodes[1].backend.limit(V, Some(4 << 20)).unwrap();
+    server.commit(100, 6 << 20).unwrap();
+    commit(&mut server, 101).await;
+    let live = cluster.fail_over(1, &[]).await;
+    cluster.nodes[1].backend.reclaim().unwrap();
+    assert_eq!(FakePostgres::start(&live).unwrap().value(), 101);
 }
