@@ -188,7 +188,8 @@ pub struct Usage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destroy {
     /// Only if it has nothing newer in its live folder, and its newest snapshot and that of each branch
-    /// are among these, which other nodes are known to hold.
+    /// are among these, which other nodes are known to hold. A shipped log that is not among them
+    /// becomes a branch.
     OnlyIfHeldElsewhere(Vec<Guid>),
     /// Whatever it holds. A person said so.
     Everything,

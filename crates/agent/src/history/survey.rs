@@ -99,6 +99,12 @@ impl Survey {
         elsewhere.copied().chain(passed.map(|newest| newest.guid)).collect()
     }
 
+    /// What this node's line is known to descend from.
+    #[must_use]
+    pub fn lineage(&self, node: StoreId) -> Vec<Ancestor> {
+        self.holdings.get(&node).map(|holding| holding.lineage.clone()).unwrap_or_default()
+    }
+
     /// What this node has, and some replica lacks. Current data is left to replication.
     pub(super) fn shortfalls(&self, node: StoreId) -> Vec<Shortfall> {
         let Some(own) = self.holdings.get(&node) else { return Vec::new() };

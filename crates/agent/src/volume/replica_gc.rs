@@ -67,6 +67,10 @@ pub async fn discard(
         return Err(StepError::Kept("one of its snapshots is being read".to_owned()));
     }
     held.extend(survey.dispensable(cx.me));
+    let epoch =
+        cx.placement(id).filter(|placed| placed.holder == master).map(|placed| placed.epoch);
+    let logs = cx.replicator.logs_of_master(id, survey.lineage(master), epoch).await;
+    held.extend(logs.map_err(|error| kept(&error))?);
     let (backend, mode) = (Arc::clone(&cx.backend), Destroy::OnlyIfHeldElsewhere(held));
     let destroyed = spawn_blocking(move || backend.destroy(id, &mode)).await?;
     destroyed.map_err(|error| kept(&error))?;

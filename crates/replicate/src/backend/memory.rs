@@ -458,10 +458,14 @@ impl Backend for MemoryBackend {
             }
             let before = base.map(|kept| kept.tree.clone()).unwrap_or_default();
             if memory.writable && before != tree {
-                Err(unique("its unreplicated data"))
-            } else {
-                Ok(())
+                return Err(unique("its unreplicated data"));
             }
+            if self.review_shipped(volume, memory, Occasion::Deletion(elsewhere))?.is_some()
+                || memory.branches.iter().any(|branch| !branch.info.ends_in(elsewhere))
+            {
+                return Err(unique("its shipped log"));
+            }
+            Ok(())
         })?;
         locked(&self.volumes).remove(&volume);
         self.spool(volume).destroy()?;

@@ -100,7 +100,9 @@ impl Volume {
         {
             return Ok(Some("data written since its latest snapshot".to_owned()));
         }
-        Ok(None)
+        let is_waiting = self.review_shipped(&mut work, Occasion::Deletion(elsewhere))?.is_some();
+        let has_branched = self.record().branches.iter().any(|it| !it.ends_in(elsewhere));
+        Ok((is_waiting || has_branched).then(|| "its shipped log".to_owned()))
     }
 
     /// Whether the live folder holds anything beyond this snapshot, or anything at all.

@@ -68,7 +68,7 @@ impl Volume {
     pub(super) fn review_shipped(
         &self,
         work: &mut Work,
-        occasion: Occasion,
+        occasion: Occasion<'_>,
     ) -> Result<Option<Guid>> {
         let record = self.record();
         let Some(newest) = record.newest().filter(|_| self.shipped.is_used()) else {

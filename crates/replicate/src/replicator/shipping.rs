@@ -19,10 +19,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::error::into_backend;
 use super::schedule::Event;
 use super::{Inner, ReplicateError, Replicator};
 use crate::error::BackendError;
-use crate::model::{Duty, SnapshotInfo};
+use crate::model::{Ancestor, Duty, Guid, SnapshotInfo};
 use crate::session::wire::Link;
 use crate::session::{blocking, log};
 use crate::transport::Stream;
@@ -127,6 +128,24 @@ impl Replicator {
     #[must_use]
     pub fn defers_snapshots(&self, volume: VolumeId) -> bool {
         self.inner.cover(volume).until > self.inner.clock.boot()
+    }
+
+    /// The identities of the shipped logs here that the volume's master has too, for
+    /// [`crate::Destroy::OnlyIfHeldElsewhere`]. `lineage` is the master's, and `epoch` the one in which it leads.
+    ///
+    /// # Errors
+    /// What the backend said.
+    pub async fn logs_of_master(
+        &self,
+        volume: VolumeId,
+        lineage: Vec<Ancestor>,
+        epoch: Option<Epoch>,
+    ) -> Result<Vec<Guid>, ReplicateError> {
+        let chains = blocking(&self.inner.backend, move |backend| {
+            let spool = backend.shipped_log(volume)?;
+            spool.map_or(Ok(Vec::new()), |spool| spool.chains_in(&lineage, epoch))
+        });
+        chains.await.map_err(into_backend)
     }
 
     /// Prepares a failover: fetches the shipped log that these replicas have beyond this node's. Returns when the last

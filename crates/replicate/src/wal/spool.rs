@@ -47,11 +47,13 @@ pub(crate) struct Held<'a> {
 
 /// Why a spool is reviewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub(crate) enum Occasion<'a> {
     /// The epoch of the newest snapshot may still go on.
     Routine,
     /// All epochs have ended, and the log that continues the newest snapshot is about to be used.
     Promotion,
+    /// The replica is about to be deleted. Another node has the log of these chains.
+    Deletion(&'a [Guid]),
 }
 
 /// Log that the volume's line has gone on without. With its base, it becomes a branch.
@@ -123,19 +125,41 @@ impl Spool {
         Ok(())
     }
 
+    /// The chains of which a master has all that is here, given its lineage and the epoch in which it leads.
+    pub(crate) fn chains_in(
+        &self,
+        lineage: &[Ancestor],
+        epoch: Option<Epoch>,
+    ) -> Result<Vec<Guid>> {
+        let epoch = epoch.filter(|epoch| lineage.iter().all(|known| known.head.epoch <= *epoch));
+        let is_there = |label: &Label| {
+            label.start == label.end
+                || Some(label.contained_in.epoch) == epoch
+                || label.is_superseded(lineage)
+        };
+        self.with_labels(|labels| {
+            let chains = labels.chunk_by(|one, next| one.chain == next.chain);
+            Ok(chains
+                .filter(|chain| chain.iter().all(is_there))
+                .map(|chain| chain[0].chain)
+                .collect())
+        })
+    }
+
     /// How many bytes of log continue a snapshot.
     pub(crate) fn length(&self, snapshot: Guid) -> Result<u64> {
         Ok(self.run(snapshot)?.iter().map(|label| label.end - label.start).sum())
     }
 
     /// Removes the shipments that a snapshot has superseded. Those of epochs that have ended go too, once `keep` has
-    /// made a branch of what the newest snapshot lacks. Log that continues the newest snapshot stays.
+    /// made a branch of what the newest snapshot lacks. Log that continues the newest snapshot stays, unless the
+    /// replica is to be deleted.
     ///
     /// If `keep` fails, nothing is removed. The answer is then the snapshot that it will need for another attempt.
     pub(crate) fn review(
         &self,
         mut held: Held<'_>,
-        occasion: Occasion,
+        occasion: Occasion<'_>,
         keep: impl FnOnce(Unmerged) -> Result<()>,
     ) -> Result<Option<Guid>> {
         let current = held.newest.head.epoch;
@@ -151,11 +175,14 @@ impl Spool {
         for base in held.all.iter().filter(|info| has_ended(info.head.epoch)) {
             let run = self.run(base.guid)?;
             let Some(last) = run.iter().rfind(|label| label.end > label.start) else { continue };
-            if base.guid == held.newest.guid {
-                return Ok(None);
-            }
+            let is_elsewhere = match occasion {
+                Occasion::Deletion(chains) => chains.contains(&last.chain),
+                _ if base.guid == held.newest.guid => return Ok(None),
+                _ => false,
+            };
             let unmerged = unmerged(base, last);
-            let is_kept = is_superseded(last)
+            let is_kept = is_elsewhere
+                || is_superseded(last)
                 || held.all.iter().any(|info| info.guid == unmerged.snapshot.guid)
                 || last.layout.has_end(held.tree, last.start, &self.records(last)?);
             if !is_kept {

@@ -34,7 +34,7 @@ impl MemoryBackend {
         &self,
         volume: VolumeId,
         memory: &mut Memory,
-        occasion: Occasion,
+        occasion: Occasion<'_>,
     ) -> Result<Option<Guid>> {
         let spool = self.spool(volume);
         if !spool.is_used() {

@@ -5,7 +5,7 @@ use tokio::time::sleep;
 use super::*;
 use crate::btrfs::tests::Disk;
 use crate::wal::fake::{FakePostgres, recovered};
-use crate::{FolderTree, PoolSpace};
+use crate::{Destroy, FolderTree, PoolSpace};
 
 mod postgres;
 
@@ -278,4 +278,34 @@ async fn a_log_beyond_the_volumes_size_lets_its_server_start_as_root() {
     let live = cluster.fail_over(1, &[]).await;
     cluster.nodes[1].backend.reclaim().unwrap();
     assert_eq!(FakePostgres::start(&live).unwrap().value(), 101);
+}
+
+/// A replica is deleted with its log only if the master has that.
+async fn delete_replicas(backend: impl Fn(u8) -> Arc<dyn Backend>) {
+    for (round, leads_in, has_snapshot, branched) in
+        [(0, 1, false, None), (10, 2, true, None), (20, 2, false, Some(vec![Some(100)]))]
+    {
+        let (mut cluster, mut server) = started(|number| backend(round + number)).await;
+        commit(&mut server, 100).await;
+        cluster.shipper.shutdown().await;
+        let [master, replica, _] = &cluster.nodes;
+        if has_snapshot {
+            master.replicator.snapshot_as_is(V).await.unwrap();
+        }
+        let lineage = master.backend.lineage(V).unwrap();
+        let logs = replica.replicator.logs_of_master(V, lineage, Some(epoch(leads_in))).await;
+        let elsewhere = [master.guids(), logs.unwrap()].concat();
+        let refused = replica.backend.destroy(V, &Destroy::OnlyIfHeldElsewhere(elsewhere)).err();
+        assert_eq!(refused.map(|_unique| replica.branched()), branched, "round {round}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_in_memory_keeps_log_that_the_master_lacks() {
+    delete_replicas(memory).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_on_btrfs_keeps_log_that_the_master_lacks_as_root() {
+    delete_replicas(on(&Disk::new(512))).await;
 }
