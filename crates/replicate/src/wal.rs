@@ -28,6 +28,7 @@ mod tail;
 #[expect(clippy::disallowed_methods, reason = "tests write the files that users would")]
 mod tests;
 
+pub(crate) use segments::write_into;
 pub(crate) use shipment::{Base, Label, MAX_BASES, MAX_PACKED_BYTES, Shipment};
 pub use spool::Spool;
 pub(crate) use spool::{Held, Occasion, Unmerged};

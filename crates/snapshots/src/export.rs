@@ -42,6 +42,11 @@ pub async fn run(
             "the export directory must be an absolute path",
         ));
     }
+    // The master has no shipped log to add, and its newest snapshot may be a minute old.
+    if request.branch.is_none() && cx.replicator.defers_snapshots(volume) {
+        let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
+        taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
+    }
     let backend = Arc::clone(&cx.backend);
     let ExportRequest { volume: name, branch, into } = request;
     let to = into.clone();

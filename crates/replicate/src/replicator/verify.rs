@@ -15,6 +15,7 @@ use crate::error::BackendError;
 use crate::file_tree::{Pace, Sound, Tree};
 use crate::model::Guid;
 use crate::session::{SessionError, blocking};
+use crate::wal;
 
 /// Under whose name snapshots are kept that are being read: no replica's.
 const READERS: StoreId = StoreId::from_bytes([1; 16]);
@@ -103,7 +104,8 @@ impl Replicator {
         .await
     }
 
-    /// Writes a snapshot that is held here into a new folder. It is kept until that is done, also if nobody waits.
+    /// Writes a snapshot that is held here into a new folder, with the shipped log that continues it. It is kept until
+    /// that is done, also if nobody waits.
     ///
     /// # Errors
     /// What the backend said.
@@ -116,7 +118,9 @@ impl Replicator {
         let inner = Arc::clone(&self.inner);
         let done = blocking(&self.inner.backend, move |backend| {
             let _kept = inner.keep(volume, snapshot);
-            backend.export(volume, snapshot, &into)
+            let log = backend.shipped_log(volume)?.map(|spool| spool.load(snapshot)).transpose()?;
+            backend.export(volume, snapshot, &into)?;
+            log.map_or(Ok(()), |log| wal::write_into(&into, log.into_iter().map(Ok)))
         });
         done.await.map_err(of_backend)
     }

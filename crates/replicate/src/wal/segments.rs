@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, fchown};
+use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use super::records::{PAGE_BYTES, is_current, page_of};
-use super::{control, join};
+use super::{Shipment, control, join};
 use crate::error::{BackendError, Result};
 use crate::file_tree::Tree;
 use crate::fs::beneath::Root;
@@ -63,6 +64,25 @@ impl Layout {
     }
 }
 
+/// Writes the shipments that continue a snapshot into a writable copy of it, durably.
+pub(crate) fn write_into(copy: &Path, run: impl Iterator<Item = Result<Shipment>>) -> Result<()> {
+    let root = Root::open(copy).map_err(|error| BackendError::io("open", copy, error))?;
+    let mut writer = Writer::new(&root);
+    let mut bytes = 0;
+    for shipment in run {
+        let shipment = shipment?;
+        let records =
+            shipment.unpack().map_err(|error| BackendError::io("add the log to", copy, error))?;
+        writer.write(&shipment.label.layout, shipment.label.start, &records)?;
+        bytes += records.len();
+    }
+    writer.sync()?;
+    if bytes > 0 {
+        tracing::info!(path = %copy.display(), bytes, "added the shipped log to a snapshot's files");
+    }
+    Ok(())
+}
+
 /// Writes records, in their order, into the log of a server that does not run.
 pub(super) struct Writer<'a> {
     volume: &'a Root,
@@ -101,7 +121,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Makes all that was written durable. On btrfs, that includes the name of a new file.
-    pub(super) fn sync(&mut self) -> Result<()> {
+    fn sync(&mut self) -> Result<()> {
         for (path, file) in std::mem::take(&mut self.open) {
             file.sync_all()
                 .map_err(|error| BackendError::io("sync", self.volume.display(&path), error))?;

@@ -13,11 +13,10 @@ use data_encoding::HEXLOWER;
 use flocker_base::sync::locked;
 use flocker_base::{Epoch, Head, VolumeId, durable};
 
-use super::segments::Writer;
+use super::segments::write_into;
 use super::shipment::{self, Label, MAX_PACKED_BYTES, Shipment};
 use crate::error::{BackendError, Result};
 use crate::file_tree::Tree;
-use crate::fs::beneath::Root;
 use crate::fs::reserve;
 use crate::model::{Ancestor, Guid, SnapshotInfo, short_guid};
 
@@ -106,23 +105,22 @@ impl Spool {
         self.with_labels(|labels| Ok(shipment::run(labels, snapshot)))
     }
 
+    /// After a failure the files are listed again, so that the next attempt stops before a damaged one.
     pub(crate) fn read(&self, label: &Label) -> Result<Shipment> {
-        read(&self.path(label))
+        read(&self.path(label)).inspect_err(|_| *locked(&self.labels) = None)
     }
 
     /// Writes the log that continues a snapshot into a writable copy of it, durably.
     pub(crate) fn apply(&self, snapshot: Guid, copy: &Path) -> Result<()> {
-        let run = self.run(snapshot)?;
-        let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
-        let root = Root::open(copy).map_err(|error| BackendError::io("open", copy, error))?;
-        let mut writer = Writer::new(&root);
-        for label in &run {
-            writer.write(&label.layout, label.start, &self.records(label)?)?;
-        }
-        writer.sync()?;
-        let bytes = last.end - first.start;
-        tracing::info!(path = %copy.display(), bytes, "added the shipped log to a snapshot's files");
-        Ok(())
+        write_into(copy, self.run(snapshot)?.iter().map(|label| self.read(label)))
+    }
+
+    /// The log that continues a snapshot, for a reader during whose work the next snapshot may supersede it.
+    pub(crate) fn load(&self, snapshot: Guid) -> Result<Vec<Shipment>> {
+        let loaded = self.with_labels(|labels| {
+            shipment::run(labels, snapshot).iter().map(|label| read(&self.path(label))).collect()
+        });
+        loaded.inspect_err(|_| *locked(&self.labels) = None)
     }
 
     /// The chains of which a master has all that is here, given its lineage and the epoch in which it leads.
@@ -228,12 +226,10 @@ impl Spool {
         })
     }
 
-    /// After a failure the files are listed again, so that the next attempt stops before a damaged one.
     fn records(&self, label: &Label) -> Result<Vec<u8>> {
-        let unpack = |shipment: Shipment| {
-            shipment.unpack().map_err(|error| BackendError::io("read", self.path(label), error))
-        };
-        self.read(label).and_then(unpack).inspect_err(|_| *locked(&self.labels) = None)
+        self.read(label)?
+            .unpack()
+            .map_err(|error| BackendError::io("read", self.path(label), error))
     }
 
     fn path(&self, label: &Label) -> PathBuf {

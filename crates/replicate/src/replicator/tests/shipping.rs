@@ -309,3 +309,14 @@ async fn a_deletion_in_memory_keeps_log_that_the_master_lacks() {
 async fn a_deletion_on_btrfs_keeps_log_that_the_master_lacks_as_root() {
     delete_replicas(on(&Disk::new(512))).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replicas_export_has_its_shipped_log() {
+    let (cluster, mut server) = started(memory).await;
+    commit(&mut server, 100).await;
+    let replica = &cluster.nodes[1];
+    let folder = tempfile::tempdir().unwrap();
+    let into = folder.path().join("export");
+    replica.replicator.export(V, *replica.guids().last().unwrap(), into.clone()).await.unwrap();
+    assert_eq!(found_in(&into), Some(100));
+}
