@@ -23,20 +23,20 @@ use crate::records::{CLUSTER, Record, Settings};
 use crate::saved::used_by;
 use crate::{digest, locks, point, schedule, source, upkeep};
 
-/// The restore point's snapshot if this node has it. Otherwise it takes one now, and returns `None`.
+/// The restore point's snapshot if this node has it. Otherwise it takes one now.
 async fn choose_snapshot(
     cx: &Context,
     settings: &Settings,
     volume: VolumeId,
     upload: Option<Upload>,
-) -> Result<(Option<Guid>, WallTime, Origin), ApiError> {
+) -> Result<(Guid, WallTime, Origin), ApiError> {
     if let Some(Upload { snapshot: Some(snapshot), taken, origin, .. }) = upload.clone() {
         let backend = Arc::clone(&cx.backend);
         let is_usable = |opened: Result<Box<dyn Tree>, BackendError>| {
             opened.is_ok_and(|tree| matches!(tree.look(staging::INCOMPLETE.as_bytes()), Ok(None)))
         };
         if on_thread(move || is_usable(backend.open(volume, snapshot))).await? {
-            return Ok((Some(snapshot), taken, origin));
+            return Ok((snapshot, taken, origin));
         }
     }
     let project = point::project_of(&cx.map_view(), volume).cloned();
@@ -50,8 +50,10 @@ async fn choose_snapshot(
     let unsaved = Box::pin(saving::save(cx, volume)).await.err();
     origin.inconsistency = origin.inconsistency.or(unsaved.map(|error| error.consequence()));
     let taken = Box::pin(cx.replicator.snapshot_now(volume)).await;
-    taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
-    Ok((None, cx.clock.wall(), origin))
+    let taken =
+        taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
+    let present = taken.present.ok_or_else(|| of_backend(&BackendError::NotWritable(volume)))?;
+    Ok((present.guid, cx.clock.wall(), origin))
 }
 
 pub(crate) async fn back_up(
@@ -135,11 +137,11 @@ async fn create_repository(
     }
 }
 
-/// Describes a snapshot, by default the newest, and keeps it mounted until `stop` is cancelled.
+/// Describes a snapshot, and keeps it mounted until `stop` is cancelled.
 async fn mount(
     cx: &Arc<BackupContext>,
     volume: VolumeId,
-    snapshot: Option<Guid>,
+    snapshot: Guid,
     is_full: bool,
     stop: CancellationToken,
 ) -> Result<Backup, ApiError> {
@@ -147,10 +149,6 @@ async fn mount(
         (Arc::clone(cx), tokio::runtime::Handle::current(), oneshot::channel());
     let holding = on_thread(move || {
         let _only = cx.backups.mount.blocking_lock();
-        let snapshot = match snapshot {
-            Some(snapshot) => snapshot,
-            None => cx.backend.list(volume)?.pop().ok_or(BackendError::NotWritable(volume))?.guid,
-        };
         let _kept = cx.replicator.keep(volume, snapshot);
         let tree = cx.backend.open(volume, snapshot)?;
         if tree.look(staging::INCOMPLETE.as_bytes())?.is_some() {

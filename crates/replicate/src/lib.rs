@@ -87,7 +87,7 @@ cfg_if::cfg_if! {
         pub use remote_tree::RemoteTree;
         pub use replicator::{
             BeingRead, Deferred, Heads, HistoryCopy, Limits, Reading, ReplicateError, Replicator, ReplicatorConfig,
-            ScheduleConfig, SnapshotPause, Thinned,
+            ScheduleConfig, SnapshotPause, Taken, Thinned,
         };
         pub use session::{SessionConfig, SessionError};
         pub use zfs::ZfsBackend;

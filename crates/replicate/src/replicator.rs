@@ -63,6 +63,7 @@ pub use pausing::SnapshotPause;
 use schedule::Event;
 pub use schedule::ScheduleConfig;
 use snapshots::Cause;
+pub use snapshots::Taken;
 pub use thinning::Thinned;
 
 /// The right to change a copy that streams come in for.
@@ -277,12 +278,9 @@ impl Replicator {
     ///
     /// # Errors
     /// [`ReplicateError::NotMaster`], [`ReplicateError::NotReadied`], or what the backend said.
-    pub async fn snapshot_now(
-        &self,
-        volume: VolumeId,
-    ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (taken, newest) = self.inner.snapshot(volume, Cause::Request, None).await?;
-        self.inner.tell(Event::Noticed(volume, newest));
+    pub async fn snapshot_now(&self, volume: VolumeId) -> Result<Taken, ReplicateError> {
+        let taken = self.inner.snapshot(volume, Cause::Request, None).await?;
+        self.inner.tell(Event::Noticed(volume, taken.present.clone()));
         Ok(taken)
     }
 
@@ -291,12 +289,9 @@ impl Replicator {
     ///
     /// # Errors
     /// [`ReplicateError::NotMaster`], or what the backend said.
-    pub async fn snapshot_as_is(
-        &self,
-        volume: VolumeId,
-    ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (taken, newest) = self.inner.snapshot_as_is(volume, Cause::Request, None).await?;
-        self.inner.tell(Event::Noticed(volume, newest));
+    pub async fn snapshot_as_is(&self, volume: VolumeId) -> Result<Taken, ReplicateError> {
+        let taken = self.inner.snapshot_as_is(volume, Cause::Request, None).await?;
+        self.inner.tell(Event::Noticed(volume, taken.present.clone()));
         Ok(taken)
     }
 

@@ -143,7 +143,7 @@ async fn volumes_go_over_real_connections_and_resume_after_one_dies() {
         put(live.join(format!("file-{number}")), noise(number, 300_000)).expect("write");
     }
     let minute = Duration::from_secs(60);
-    a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     // The first attempts are cut short by their deadline, at whatever byte.
     let mut cut = 0;
     for millis in [3, 6, 12, 25] {

@@ -22,7 +22,6 @@ use flocker_tasks::spawn_blocking;
 use tokio::sync::mpsc;
 
 use crate::changed;
-use crate::operations::blocking;
 
 /// Exports.
 pub async fn run(
@@ -186,9 +185,8 @@ pub async fn stream(
         Some(snapshot) => (snapshot, None),
         None => {
             let taken = saving::snapshot(cx, volume).await;
-            taken
+            let newest = taken
                 .map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
-            let newest = blocking(cx, move |backend| Ok(backend.list(volume)?.pop())).await?;
             let newest = newest.ok_or_else(|| ApiError::not_found("the volume has no snapshot"))?;
             (newest.guid, Some(newest.head))
         }

@@ -157,8 +157,8 @@ async fn snapshot(cx: &Arc<Context>, volume: VolumeId) -> Result<VolumeChanged, 
         ReplicateError::Backend(error) => of_backend(&error),
         other => ApiError::new(ErrorCode::Fenced, other.to_string()).hint("try again in a moment"),
     })?;
-    let newest = cx.replicator.head(volume.id).map(|(head, _)| head.to_string());
-    let text = match (&taken, &newest) {
+    let newest = taken.present.as_ref().map(|present| present.head.to_string());
+    let text = match (taken.created(), &newest) {
         (Some(taken), _) => format!("created snapshot {} of {}", taken.head, volume.name),
         (None, Some(newest)) => {
             format!("nothing changed in {} since snapshot {newest}", volume.name)

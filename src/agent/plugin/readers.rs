@@ -16,7 +16,6 @@ use flocker_base::sync::locked;
 use flocker_base::{BootTime, Name};
 use flocker_snapshots::context::SnapshotContext;
 use flocker_snapshots::mount;
-use flocker_snapshots::operations::blocking;
 use flocker_tasks::spawn_blocking;
 use rustix::mount::UnmountFlags;
 
@@ -207,9 +206,9 @@ async fn snapshot(cx: &Arc<Context>, target: &Target) -> Result<Found, ApiError>
             .hint("run this there, or use 'flocker volume export' on any node"));
     }
     let taken = saving::snapshot(cx, id).await;
-    taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
+    let newest =
+        taken.map_err(|error| ApiError::internal(format!("cannot take a snapshot: {error}")))?;
     let unfilled = || ApiError::not_found(format!("volume {name} has not been filled yet"));
-    let newest = blocking(cx, move |backend| Ok(backend.list(id)?.pop())).await?;
     let snapshot = Known { info: newest.ok_or_else(unfilled)?, nodes: vec![cx.me], branch: None };
     let found = Found { volume, snapshot, timing: Timing::default(), unheard: None };
     let top = target.directory.as_ref().map(ToString::to_string).unwrap_or_default();

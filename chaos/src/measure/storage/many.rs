@@ -147,7 +147,7 @@ impl Many {
                 tasks.spawn(async move { replicator.snapshot_now(volume).await });
             }
             let Some(ended) = tasks.join_next().await else { break };
-            ensure!(ended.context("a task died")??.is_some(), "a written volume seems unchanged");
+            ensure!(ended.context("a task died")??.is_new, "a written volume seems unchanged");
         }
         Ok(SystemClock.boot() - began)
     }

@@ -14,11 +14,10 @@ use flocker_records::ensembles;
 use flocker_records::nodes::is_removed;
 use flocker_releases_core::annotations::RELEASE_HELD;
 use flocker_replicate::Guid;
-use flocker_tasks::spawn_blocking;
 
 use super::updates::keep_snapshots;
 use crate::context::capabilities::{Capability, lacks};
-use crate::context::error::{of_backend, of_map};
+use crate::context::error::of_map;
 use crate::context::placement::master_of;
 use crate::context::rpc_client::query_peer;
 use crate::context::{Context, lookup, operation};
@@ -107,13 +106,10 @@ async fn snapshot(cx: &Context, replica: &ServiceSpec) -> Result<Option<Guid>, A
     } else {
         Box::pin(cx.replicator.snapshot_as_is(volume)).await
     };
-    taken.map_err(|error| {
+    let taken = taken.map_err(|error| {
         ApiError::new(ErrorCode::Busy, format!("cannot snapshot {}: {error}", replica.name))
     })?;
-    let backend = std::sync::Arc::clone(&cx.backend);
-    let listed = spawn_blocking(move || backend.list(volume)).await;
-    let listed = listed.map_err(|error| ApiError::internal(error.to_string()))?;
-    Ok(listed.map_err(|error| of_backend(&error))?.pop().map(|newest| newest.guid))
+    Ok(taken.present.map(|present| present.guid))
 }
 
 /// Acts on the replica with this volume, on its node.

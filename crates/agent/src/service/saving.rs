@@ -260,8 +260,8 @@ async fn save_one(cx: &Context, server: &dyn Server) -> Result<(), SaveError> {
     }
 }
 
-/// Takes a snapshot for a reader of the volume's files. If a server cannot be asked to save, the reader gets the dump
-/// that it would find under Docker: its script may have had the server save by other means.
+/// Returns a snapshot of the volume's present files, for a reader. If a server cannot be asked to save, the reader gets
+/// the dump that it would find under Docker: its script may have had the server save by other means.
 ///
 /// # Errors
 /// Those of [`flocker_replicate::Replicator::snapshot_now`].
@@ -270,5 +270,5 @@ pub async fn snapshot(
     volume: VolumeId,
 ) -> Result<Option<SnapshotInfo>, ReplicateError> {
     let _reported = Box::pin(save(cx, volume)).await;
-    Box::pin(cx.replicator.snapshot_now(volume)).await
+    Ok(Box::pin(cx.replicator.snapshot_now(volume)).await?.present)
 }

@@ -19,7 +19,6 @@ use flocker_records::trials::{self, Trial};
 use flocker_records::updates::{self, Pending};
 use flocker_records::{groups, saved_secrets};
 use flocker_replicate::Guid;
-use flocker_tasks::spawn_blocking;
 use flocker_tasks::supervisor::Supervisor;
 use tokio::net::UnixStream;
 use tokio::task::{AbortHandle, JoinSet};
@@ -312,9 +311,7 @@ pub(crate) async fn snapshot_present(
     cx: &Context,
     volume: VolumeId,
 ) -> Result<Option<Guid>, StepError> {
-    cx.replicator.snapshot_as_is(volume).await?;
-    let backend = Arc::clone(&cx.backend);
-    Ok(spawn_blocking(move || backend.list(volume)).await??.pop().map(|newest| newest.guid))
+    Ok(cx.replicator.snapshot_as_is(volume).await?.present.map(|present| present.guid))
 }
 
 /// Takes the snapshot that precedes a service's update, unless it has been taken. The service must not be

@@ -211,10 +211,10 @@ async fn perform(inner: Arc<Inner>, command: Command) -> Event {
 async fn scheduled(inner: &Arc<Inner>, volume: VolumeId, cause: Cause) -> Event {
     inner.watch(volume).await;
     match inner.snapshot(volume, cause, None).await {
-        Ok((Some(_taken), newest)) => Event::Snapshotted(volume, Ok(newest)),
-        Ok((None, newest)) => {
+        Ok(taken) if taken.is_new => Event::Snapshotted(volume, Ok(taken.present)),
+        Ok(taken) => {
             let took = blocking(&inner.backend, move |backend| Ok(backend.look_took(volume)));
-            Event::Unchanged(volume, newest, took.await.unwrap_or_default())
+            Event::Unchanged(volume, taken.present, took.await.unwrap_or_default())
         }
         Err(error) => {
             if !matches!(error, ReplicateError::NotMaster(_)) {

@@ -14,8 +14,23 @@ use crate::hooks::{Hooks, Quiesce};
 use crate::model::SnapshotInfo;
 use crate::session::blocking;
 
-/// The snapshot that was taken, if anything had changed, and the newest one then.
-pub(super) type Taken = (Option<SnapshotInfo>, Option<SnapshotInfo>);
+/// What came of a request for a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Taken {
+    /// The snapshot that has the volume's state. No early snapshot supersedes one that was asked for, so use this and
+    /// not whichever is the newest afterwards.
+    pub present: Option<SnapshotInfo>,
+    /// Whether it was taken now. If nothing had changed, it is an earlier one.
+    pub is_new: bool,
+}
+
+impl Taken {
+    /// The snapshot, if it was taken now.
+    #[must_use]
+    pub fn created(self) -> Option<SnapshotInfo> {
+        self.present.filter(|_| self.is_new)
+    }
+}
 
 /// Why a snapshot is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +54,9 @@ impl Replicator {
         volume: VolumeId,
         quiesce: Arc<dyn Quiesce>,
     ) -> Result<Option<SnapshotInfo>, ReplicateError> {
-        let (_, newest) = self.inner.snapshot(volume, Cause::Request, Some(quiesce)).await?;
-        self.inner.tell(Event::Noticed(volume, newest.clone()));
-        Ok(newest)
+        let taken = self.inner.snapshot(volume, Cause::Request, Some(quiesce)).await?;
+        self.inner.tell(Event::Noticed(volume, taken.present.clone()));
+        Ok(taken.present)
     }
 }
 
@@ -73,7 +88,7 @@ impl Inner {
         if quiesce.is_none()
             && let Some(newest) = self.unchanged(volume).await?
         {
-            return Ok((None, Some(newest)));
+            return Ok(Taken { present: Some(newest), is_new: false });
         }
         let (reply, taken) = oneshot::channel();
         let inner = Arc::clone(self);
@@ -121,7 +136,7 @@ impl Inner {
         let not_master = || ReplicateError::NotMaster(volume);
         let epoch = self.fence.may_write(volume).ok_or_else(not_master)?;
         if locked(&self.paused).contains(&volume) {
-            return Ok((None, self.refresh(volume).await?));
+            return Ok(Taken { present: self.refresh(volume).await?, is_new: false });
         }
         let now = self.clock.wall();
         let guid = match interim.as_ref().filter(|_| cause == Cause::Write) {
@@ -153,7 +168,7 @@ impl Inner {
             tracing::warn!(%volume, %epoch, "the lease ended while a snapshot was being taken");
             return Err(not_master());
         }
-        Ok((taken, newest))
+        Ok(Taken { present: newest, is_new: taken.is_some() })
     }
 }
 

@@ -33,11 +33,9 @@ const WORK_RETRY: Duration = Duration::from_millis(250);
 
 /// The snapshot with the volume's present state.
 pub(super) async fn snapshot(cx: &Context, volume: VolumeId) -> Result<(Guid, Head), StepError> {
-    Box::pin(cx.replicator.snapshot_as_is(volume)).await?;
-    let backend = Arc::clone(&cx.backend);
-    let newest = spawn_blocking(move || backend.list(volume)).await??.pop();
-    let newest = newest.ok_or(BackendError::NotWritable(volume))?;
-    Ok((newest.guid, newest.head))
+    let taken = Box::pin(cx.replicator.snapshot_as_is(volume)).await?;
+    let present = taken.present.ok_or(BackendError::NotWritable(volume))?;
+    Ok((present.guid, present.head))
 }
 
 /// How the parts of a trial differ from its base.

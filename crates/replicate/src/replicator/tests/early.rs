@@ -63,3 +63,14 @@ async fn an_early_snapshot_supersedes_none_that_someone_has_asked_for() {
     let line = node.backend.list(V).expect("lists");
     assert_eq!(superseded(line.iter()), [true, true, false, false, false, false, false]);
 }
+
+#[tokio::test]
+async fn a_request_returns_the_snapshot_that_has_the_state_even_if_it_is_an_earlier_one() {
+    let net = Arc::new(Net::default());
+    let (node, _) = memory_node(&net, 1);
+    put(&node.lead(1), "file", "1");
+    let first = node.replicator.snapshot_as_is(V).await.expect("is taken");
+    assert!(first.is_new && first.present.is_some());
+    let again = node.replicator.snapshot_as_is(V).await.expect("is asked");
+    assert_eq!(again, Taken { is_new: false, ..first });
+}

@@ -35,7 +35,7 @@ async fn a_stream_cut_at_any_byte_shows_nothing_and_goes_on() {
     put(&live, "file", &"some content ".repeat(40));
     fs::create_dir(live.join("folder")).expect("folder");
     put(&live.join("folder"), "other", "other content");
-    a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     let (mut cut, mut number, mut broke) = (0, 2_u8, 0);
     loop {
         let b = dir_node(&net, number);
@@ -129,7 +129,7 @@ async fn a_newer_stream_takes_the_place_of_one_that_hangs() {
     let (a, b) = (dir_node(&net, 1), dir_node(&net, 2));
     let live = a.lead(1);
     put(&live, "file", "x");
-    let info = a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    let info = a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     let header = a.backend.plan(V, None, info.guid).expect("plan");
     let mut bytes = Vec::new();
     a.backend.send(&header, 0, &mut bytes).expect("send");
@@ -162,7 +162,8 @@ async fn what_a_peer_is_getting_is_not_removed() {
     let a = dir_node(&Arc::new(Net::default()), 1);
     let live = a.lead(1);
     put(&live, "file", "first");
-    let first = a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed").guid;
+    let first =
+        a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed").guid;
     let (near, far) = tokio::io::duplex(64 * 1024);
     let getting = async {
         let mut link = Link::new(near, SessionConfig::default());
@@ -171,7 +172,7 @@ async fn what_a_peer_is_getting_is_not_removed() {
         let offer = link.message(PATIENCE, "offer").await.expect("offer");
         assert!(matches!(offer, Message::Offer(header) if header.snapshot.guid == first));
         put(&live, "file", "second");
-        a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+        a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
         assert!(!a.replicator.remove(V, first).await.expect("asked"), "it is on its way");
     };
     tokio::join!(a.replicator.serve(store(8), Box::new(far)), getting);
@@ -244,7 +245,7 @@ async fn noise_and_lies_on_the_wire_change_nothing() {
     a.to(&b).await.expect("replicated");
     let before = b.guids();
     put(&live, "file", "y");
-    let info = a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    let info = a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     let good = a.backend.plan(V, Some(before[0]), info.guid).expect("plan");
     let noise: Vec<u8> =
         (0..5000_u32).map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes()[0]).collect();

@@ -59,12 +59,16 @@ async fn a_snapshot_holds_what_was_written_for_it_and_none_is_taken_of_nothing_n
     let live = a.lead(1);
     put(&live, "file", "x");
     let hooks = hooked(&a, &live);
-    let taken = a.replicator.snapshot_now(V).await.expect("taken").expect("changed");
+    let taken = a.replicator.snapshot_now(V).await.expect("taken").created().expect("changed");
     hooks.told.notified().await;
     let folder = tempfile::tempdir().expect("folder");
     a.backend.export(V, taken.guid, &folder.path().join("x")).expect("export");
     assert_eq!(get(&folder.path().join("x"), "flushed"), "1");
-    assert_eq!(a.replicator.snapshot_now(V).await.expect("asked"), None, "nothing is new");
+    assert_eq!(
+        a.replicator.snapshot_now(V).await.expect("asked").created(),
+        None,
+        "nothing is new"
+    );
     assert_eq!(hooks.begun.load(Ordering::SeqCst), 1, "its own write is no reason to ready it");
 
     put(&live, "file", "y");
@@ -75,7 +79,7 @@ async fn a_snapshot_holds_what_was_written_for_it_and_none_is_taken_of_nothing_n
     let ended = hooks.ended.load(Ordering::SeqCst);
     assert_eq!((hooks.begun.load(Ordering::SeqCst), ended), (2, 2), "each is ended");
     // What must not wait for it does not.
-    a.replicator.snapshot_as_is(V).await.expect("taken").expect("changed");
+    a.replicator.snapshot_as_is(V).await.expect("taken").created().expect("changed");
     assert_eq!(hooks.begun.load(Ordering::SeqCst), 2);
 }
 

@@ -68,7 +68,7 @@ async fn a_fetch_brings_the_peers_newest_and_never_an_older_one() {
     let (a, b) = (dir_node(&net, 1), dir_node(&net, 2));
     let live = a.lead(1);
     put(&live, "file", "fetched");
-    let taken = a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    let taken = a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     a.fence.lose();
     // Whoever holds a copy may give it, master or not.
     let within = Duration::from_secs(20);
@@ -76,7 +76,8 @@ async fn a_fetch_brings_the_peers_newest_and_never_an_older_one() {
     assert_eq!(head, taken.head);
     let live = b.lead(2);
     assert_eq!(get(&live, "file"), "fetched");
-    let newer = b.replicator.snapshot_now(V).await.expect("snapshot").expect("a new epoch");
+    let newer =
+        b.replicator.snapshot_now(V).await.expect("snapshot").created().expect("a new epoch");
     let kept = b.replicator.fetch(V, a.id, within).await.expect("nothing newer there");
     assert_eq!(kept, newer.head);
     assert!(a.replicator.fetch(V, store(77), within).await.is_err(), "nobody is there");
@@ -90,7 +91,7 @@ async fn a_returning_master_keeps_its_tail_as_a_branch() {
     put(&old, "file", "common");
     a.to(&b).await.expect("replicated");
     put(&old, "file", "lost snapshot");
-    a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     put(&old, "file", "lost tail");
     a.fence.lose();
     let new = b.lead(2);
@@ -135,7 +136,7 @@ async fn a_snapshot_that_a_first_copy_is_made_of_is_not_removed() {
     let (a, b) = (dir_node(&net, 1), dir_node(&net, 2));
     let live = a.lead(1);
     fs::write(live.join("file"), crate::dir::tests::noise(1, 400_000)).expect("write");
-    a.replicator.snapshot_now(V).await.expect("snapshot").expect("changed");
+    a.replicator.snapshot_now(V).await.expect("snapshot").created().expect("changed");
     // Its stream breaks off, and then the replica is away.
     net.cuts.lock().expect("lock").push(150_000);
     a.duty(1, 5, &[&b]);
