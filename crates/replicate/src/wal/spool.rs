@@ -173,20 +173,24 @@ impl Spool {
         for base in held.all.iter().filter(|info| has_ended(info.head.epoch)) {
             let run = self.run(base.guid)?;
             let Some(last) = run.iter().rfind(|label| label.end > label.start) else { continue };
-            let is_elsewhere = match occasion {
-                Occasion::Deletion(chains) => chains.contains(&last.chain),
-                _ if base.guid == held.newest.guid => return Ok(None),
-                _ => false,
-            };
+            match occasion {
+                Occasion::Deletion(chains) if chains.contains(&last.chain) => continue,
+                Occasion::Routine | Occasion::Promotion if base.guid == held.newest.guid => {
+                    return Ok(None);
+                }
+                _ => {}
+            }
             let unmerged = unmerged(base, last);
-            let is_kept = is_elsewhere
-                || is_superseded(last)
+            let is_kept = is_superseded(last)
                 || held.all.iter().any(|info| info.guid == unmerged.snapshot.guid)
                 || last.layout.has_end(held.tree, last.start, &self.records(last)?);
             if !is_kept {
                 let branch = unmerged.name.clone();
                 if let Err(error) = keep(unmerged) {
-                    tracing::warn!(volume = %base.volume, %error, "cannot save shipped log as a branch yet");
+                    tracing::warn!(
+                        volume = %base.volume, %error,
+                        "cannot save shipped log as a branch yet"
+                    );
                     return Ok(Some(base.guid));
                 }
                 tracing::warn!(
