@@ -121,12 +121,12 @@ async fn pgbench_loses_and_doubles_nothing_as_root() {
     script.write_all(transaction.as_bytes()).unwrap();
     let pipelined = format!("prepared -f {}", script.path().display());
     let modes = ["simple", "extended", "prepared", &pipelined];
-    let clients = modes.map(|mode| open(&lab, &format!("pgbench -n -T 600 -R 100 -M {mode}")));
-    for _ in 0..2 {
-        until("all are spliced", || lab.splicer.count() == modes.len()).await;
-        move_around(&mut cluster).await;
-    }
-    until("all are spliced again", || lab.splicer.count() == modes.len()).await;
+    let pgbench = |mode: &str| open(&lab, &format!("pgbench -n -T 600 -R 100 -M {mode}"));
+    let mut clients = Vec::from(modes.map(pgbench));
+    until("all are spliced", || lab.splicer.count() == modes.len()).await;
+    move_around(&mut cluster).await;
+    clients.extend(modes.map(pgbench));
+    until("the new ones are spliced", || lab.splicer.count() == modes.len()).await;
     let mut processed = 0;
     for client in clients {
         // pgbench takes it for the end of its time.
@@ -151,15 +151,17 @@ async fn what_a_spliced_session_does_is_known_and_carried_as_root() {
     let is_busy = || cluster.master().connections(SERVICE).iter().any(|it| it.0.is_busy);
     until("its transaction is reported", is_busy).await;
     cluster.refuse_move().await;
-    assert_eq!(session.ask("commit; select 1;").await, "1");
-
-    splice(&lab, &mut session).await;
-    move_around(&mut cluster).await;
-    assert_eq!(session.ask("show app.tenant;").await, "7");
+    assert_eq!(session.ask("commit; select nextval('ids');").await, "1");
 
     splice(&lab, &mut session).await;
     until("a silent session returns to the proxy", || lab.splicer.count() == 0).await;
 
+    splice(&lab, &mut session).await;
+    move_around(&mut cluster).await;
+    assert_eq!(session.ask("show app.tenant;").await, "7");
+    assert!(is_lost(&session.ask("select currval('ids');").await));
+
+    let mut session = open(&lab, PSQL);
     splice(&lab, &mut session).await;
     cluster.move_on(true).await;
     assert!(is_lost(&session.ask("select 1;").await));

@@ -49,8 +49,6 @@ pub(super) struct PostgresFollower {
     pub(super) stale: StaleStatements,
     pub(super) cursor: Cursor,
     pub(super) is_resumed: bool,
-    /// Whether the node has made a request fail, whose error has to be translated.
-    has_guarded: bool,
     pub(super) follow_ups: FollowUps,
     sequence_readers: SequenceReaders,
 }
@@ -70,7 +68,6 @@ impl Default for PostgresFollower {
             stale: StaleStatements::new(),
             cursor: Cursor::None,
             is_resumed: false,
-            has_guarded: false,
             follow_ups: FollowUps::default(),
             sequence_readers: SequenceReaders::default(),
         }
@@ -123,7 +120,6 @@ impl PostgresFollower {
         let mut guard = Vec::new();
         if !self.stale.is_empty() {
             guard = stale::guard(&mut self.stale, kind, &head[5..]).map_err(Step::End)?;
-            self.has_guarded |= !guard.is_empty();
         }
         if is_statement {
             self.statement(head, seen == length);
@@ -213,9 +209,9 @@ impl Follower for PostgresFollower {
         self.pass(Speaker::Service, bytes)
     }
 
+    /// After a move any request, even through a trigger, may read an old value of a sequence, which ends the session.
     fn is_transparent(&self) -> bool {
-        let reads_old_sequences = self.is_resumed && self.follow_ups.are_used;
-        self.stale.is_empty() && !self.has_guarded && !reads_old_sequences
+        !self.is_resumed
     }
 
     fn begin_round(&mut self) {
@@ -267,6 +263,17 @@ mod tests {
         assert_eq!(replied(&mut follower, b"1\0\0\0\x04t\0\0\0\x06\0\0"), Phase::Busy);
         assert_eq!(replied(&mut follower, b"n\0\0\0\x04"), Phase::Idle);
         assert_eq!(follower.unnamed, parse);
+    }
+
+    #[test]
+    fn a_follower_that_may_refuse_a_reply_is_not_transparent() {
+        let error = wire::message(b'E', &[b"C55000\0Rcurrval_oid\0\0"]);
+        for is_resumed in [false, true] {
+            let mut follower = PostgresFollower { is_resumed, ..PostgresFollower::default() };
+            assert_eq!(follower.is_transparent(), !is_resumed);
+            assert_eq!(feed(&wire::query(b"CALL f()"), 9, |it| follower.client(it, false)), None);
+            assert_eq!(matches!(follower.server(&error), Step::End(_)), is_resumed);
+        }
     }
 
     #[test]
