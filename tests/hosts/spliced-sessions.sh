@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The kernel carries the busy database sessions of a local client. They outlast dry runs, moves and a restart, and end
-# when the agent is killed.
-# Needs: --hosts 2 --images postgres
+# when the server loses its lease or the agent is killed.
+# Needs: --hosts 3 --images postgres
 # shellcheck source=tests/hosts/prelude.bash
 . "$(dirname "$0")/prelude.bash"
 
@@ -30,30 +30,53 @@ client() { on 1 docker exec --interactive "$container" "$@"; }
 # Two marked sockets stand by for each spliced session.
 are_spliced() { [ "$(nsenter --net="$router" ss -tne state established | grep -c fwmark:0x3)" = $((2 * $1)) ]; }
 
+start_bench() {
+  client sh -c "echo \$\$ >/dev/shm/pid; exec pgbench --no-vacuum --client=4 --time=600 --protocol=prepared" >>bench 2>&1 &
+  bench=$!
+}
+# pgbench takes the signal for the end of its time.
+end_bench() { client sh -c "read -r pid </dev/shm/pid; kill -ALRM \$pid" && wait "$bench"; }
+# start_waiting FILE: a client that waits for a reply sends nothing that could be refused.
+start_waiting() {
+  {
+    until are_spliced 1; do echo 'SELECT 1;' && sleep 0.01; done
+    echo "DO 'BEGIN LOOP RAISE NOTICE ''running''; PERFORM pg_sleep(0.1); END LOOP; END';"
+  } | client psql >"$1" 2>&1 &
+  soon 30 grep -q running "$1" && are_spliced 1
+}
+is_lost() { grep -q 'connection to server was lost' "$1"; }
+has_failed_over() { on 2 flocker volume ls --json | jq -e '.volumes[0].master | IN("host-2", "host-3")'; }
+can_fail_over() { flocker volume ls --json | jq -e '.volumes[0].can_fail_over'; }
+
 setup client pgbench --initialize --quiet --scale=2
-client sh -c "echo \$\$ >/dev/shm/pid; exec pgbench --no-vacuum --client=4 --time=600 --protocol=prepared" >bench 2>&1 &
-bench=$!
+start_bench
 check 'busy sessions are spliced' soon 30 are_spliced 4
 for _ in 1 2 3; do setup flocker move db --to host-2 --dry-run >/dev/null; done
 check 'they are after dry runs' soon 30 are_spliced 4
 check 'the database moves away' flocker move db --to host-2
 check 'the proxy carries them between nodes' are_spliced 0
 check 'it moves back' flocker move db --to host-1
-check 'they are spliced again' soon 30 are_spliced 4
-check 'it restarts' flocker restart db
-check 'they are spliced after that' soon 30 are_spliced 4
-# pgbench takes it for the end of its time.
-setup client sh -c "read -r pid </dev/shm/pid; kill -ALRM \$pid"
-check 'no session has failed' wait $bench
-equal 'each transaction is stored once' "$(sed -n 's/.*actually processed: //p' bench)" \
+check 'no session has failed in the moves' end_bench
+start_bench
+check 'new sessions are spliced' soon 30 are_spliced 4
+check 'the database restarts' flocker restart db
+check 'no session has failed in the restart' end_bench
+equal 'each transaction is stored once' "$(awk '/actually processed/ { sum += $NF } END { print sum }' bench)" \
   "$(client psql -Atc 'SELECT count(*) FROM pgbench_history')"
 
-# A client that waits for a reply sends nothing that could be refused.
-{
-  until are_spliced 1; do echo 'SELECT 1;' && sleep 0.01; done
-  echo "DO 'BEGIN LOOP RAISE NOTICE ''running''; PERFORM pg_sleep(0.1); END LOOP; END';"
-} | client psql >waiting 2>&1 &
-setup soon 30 grep -q running waiting
-check 'a waiting client is spliced' are_spliced 1
+# A server that has lost its lease is cut off from the network, so it cannot close its connections.
+client psql -c "DO 'BEGIN RAISE NOTICE ''running''; PERFORM pg_sleep(600); END'" >proxied 2>&1 &
+setup soon 30 grep -q running proxied
+setup soon 60 can_fail_over
+check 'a waiting client is spliced' start_waiting spliced
+setup kill -STOP "$agent"
+check 'the database fails over while the agent hangs' soon 90 has_failed_over
+# Its parent, nsenter, has stopped with it.
+setup kill -CONT "$agent" $(($(ps -o ppid= -p "$agent")))
+check 'the spliced client learns that its server is gone' soon 45 is_lost spliced
+check 'so does one in the proxy' soon 15 is_lost proxied
+
+setup soon 60 flocker move db --to host-1
+check 'another waiting client is spliced' start_waiting orphaned
 setup kill -KILL "$agent"
-check 'it learns that the agent was killed' soon 30 grep -q 'connection to server was lost' waiting
+check 'it learns that the agent was killed' soon 30 is_lost orphaned

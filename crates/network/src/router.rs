@@ -313,17 +313,19 @@ impl Router {
             .ok();
     }
 
-    /// Removes what the kernel has cached for a container that is gone.
+    /// Ends the proxy's connections with a container that is gone, and removes what the kernel has cached for it.
     ///
     /// # Errors
     /// The kernel's.
     pub fn forget(&self, interface: &Interface) -> io::Result<()> {
+        // Its own FIN never arrives if it was cut off, or had lost its address or its interface by then.
+        let aborted = sockets::abort_bound_to(&self.namespace, interface.index);
         let mut node = Links::of(Namespace::node()?)?;
         node.forget_neighbour(interface.bridge, interface.bridge_address);
         if let Some(address) = interface.ipv6 {
             node.forget_neighbour(interface.bridge, address);
         }
-        conntrack::flush(&mut self.conntrack()?, interface.mark())
+        conntrack::flush(&mut self.conntrack()?, interface.mark()).and(aborted)
     }
 
     /// A socket that reaches only this container, and the container's address. The container sees `client`

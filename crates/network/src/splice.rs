@@ -33,7 +33,7 @@ use crate::kernel::bpf::{self, Ring, Table, Words};
 use crate::kernel::links::LOOPBACK;
 use crate::kernel::queue::Queue;
 use crate::kernel::repair::{self, Snapshot, Successor};
-use crate::kernel::{Namespace, netlink};
+use crate::kernel::{Namespace, netlink, sockets};
 use crate::router::{Interface, transparent};
 use crate::rules::HELD_QUEUE;
 
@@ -156,6 +156,8 @@ impl Splicer {
     /// # Errors
     /// If the kernel is older than Linux 6.6 or lacks a feature, or the process a privilege.
     pub fn open(router: &Namespace) -> io::Result<Arc<Self>> {
+        // A container's last packets may be dropped from the queue, and its sessions have to end without them.
+        sockets::check_aborts(router)?;
         let splicer = Self {
             router: router.try_clone()?,
             anchor: transparent(router, Type::DGRAM)?,
@@ -364,6 +366,12 @@ impl Diversion {
             };
             own.restore(self.socket()?, sockets[end as usize], progress)
         });
+        // After a stall the server would drop the segments behind the request, because they would seem older.
+        let clock = repair::clock(sockets[End::Server as usize])?;
+        let margin = ends[End::Server as usize].timestamp.wrapping_sub(clock);
+        if !(CLOCK_MARGIN_MILLIS / 2..=CLOCK_MARGIN_MILLIS).contains(&margin) {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
         Ok([client?, server?])
     }
 

@@ -114,6 +114,11 @@ pub(crate) fn namespace_of(socket: impl AsFd) -> io::Result<[u32; 2]> {
     get(socket, NAMESPACE_COOKIE)
 }
 
+/// The timestamp that a socket would send now, in milliseconds.
+pub(crate) fn clock(socket: &TcpStream) -> io::Result<u32> {
+    get(socket, TIMESTAMP).map(|[timestamp]| timestamp)
+}
+
 /// A connection's own address and its peer's.
 pub(crate) fn addresses(socket: &TcpStream) -> io::Result<[SocketAddrV4; 2]> {
     match [socket.local_addr()?, socket.peer_addr()?] {
@@ -142,7 +147,7 @@ impl Snapshot {
         for (value, name) in settings.iter_mut().zip(SETTINGS) {
             [*value] = get(socket, name)?;
         }
-        let [timestamp] = get(socket, TIMESTAMP)?;
+        let timestamp = clock(socket)?;
         if set(socket, REPAIR, &[REPAIR_ON]).is_err() {
             return Ok(None);
         }
@@ -231,8 +236,13 @@ impl Successor {
         self.replace(current, REPAIR_OFF)
     }
 
-    /// In this order, one of the two tells the peer if this process is killed.
     fn replace(self, current: &mut TcpStream, mode: u32) -> io::Result<()> {
+        // The router aborts the sockets of a container that is gone, and may have done so before this one existed.
+        let [info] = get(&*current, INFO)?;
+        if info.to_le_bytes()[0] != ESTABLISHED {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        // In this order, one of the two tells the peer if this process is killed.
         set(&self.socket, REPAIR, &[mode])?;
         set(&*current, REPAIR, &[REPAIR_ON])?;
         *current = self.socket;

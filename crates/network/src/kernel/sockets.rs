@@ -1,4 +1,4 @@
-//! Asks the kernel about a container's TCP sockets (sock_diag(7)). The container notices nothing.
+//! Asks the kernel about TCP sockets (sock_diag(7)), and aborts the router's. A container notices no question.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -6,11 +6,13 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use super::Namespace;
-use super::netlink::{Socket, find};
+use super::netlink::{ACK, Socket, find};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const SOCK_DESTROY: u16 = 21;
 const FAMILIES: [u8; 2] = [2, 10];
 const ESTABLISHED: u8 = 1;
+const FIN_WAIT: [u8; 2] = [4, 5];
 const LISTEN: u8 = 10;
 const INET_DIAG_INFO: u16 = 2;
 /// The size of `struct inet_diag_msg`, and the offsets in `struct tcp_info` of the milliseconds since the
@@ -18,6 +20,13 @@ const INET_DIAG_INFO: u16 = 2;
 const MESSAGE_BYTES: usize = 72;
 const LAST_DATA: [usize; 2] = [44, 52];
 const QUIET_MILLIS: u32 = 200;
+/// The size of `struct inet_diag_sockid`, and the offsets in `struct inet_diag_msg` of that, its interface, and the inode.
+const ID_BYTES: usize = 48;
+const ID: usize = 4;
+const INTERFACE: usize = 40;
+const INODE: usize = 68;
+/// A splice may replace a socket between the listing and its abort, but not again and again.
+const MAX_ABORT_ROUNDS: usize = 8;
 
 /// `struct inet_diag_req_v2`, which asks for `tcp_info` too.
 fn request(family: u8, local: SocketAddrV4) -> Vec<u8> {
@@ -108,6 +117,43 @@ pub fn is_serving(namespace: &Namespace, longest: Duration) -> io::Result<bool> 
         .iter()
         .filter(|it| it[1] == ESTABLISHED && ports.contains(&&it[4..6]))
         .any(|it| is_busy(it) == Some(true)))
+}
+
+/// Fails the IPv4 connections that may still expect something through this interface, as a reset would. What they have
+/// received can still be read.
+pub(crate) fn abort_bound_to(namespace: &Namespace, interface: u32) -> io::Result<()> {
+    let mut socket = namespace.enter(Socket::diagnostics)?;
+    let states = (1 << ESTABLISHED) | (1 << FIN_WAIT[0]) | (1 << FIN_WAIT[1]);
+    let request = request_for(FAMILIES[0], states, SocketAddrV4::new(0.into(), 0));
+    for _ in 0..MAX_ABORT_ROUNDS {
+        let mut open = socket.dump(SOCK_DIAG_BY_FAMILY, &request)?;
+        open.retain(|message| {
+            let word = |at: usize| Some(u32::from_ne_bytes(*message.get(at..)?.first_chunk()?));
+            // A socket without an inode has been closed.
+            word(INTERFACE) == Some(interface) && word(INODE).is_some_and(|inode| inode != 0)
+        });
+        if open.is_empty() {
+            break;
+        }
+        for message in open {
+            abort(&mut socket, &message[ID..ID + ID_BYTES])?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the kernel cannot abort sockets (`CONFIG_INET_DIAG_DESTROY`).
+pub(crate) fn check_aborts(namespace: &Namespace) -> io::Result<()> {
+    abort(&mut namespace.enter(Socket::diagnostics)?, &[0; ID_BYTES])
+}
+
+/// Does nothing if no socket has this id.
+fn abort(socket: &mut Socket, id: &[u8]) -> io::Result<()> {
+    let request = [&[FAMILIES[0], 6, 0, 0, 0, 0, 0, 0][..], id].concat();
+    match socket.request(SOCK_DESTROY, ACK, &request) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// The first request may arrive in the same clock tick as the connection, so its byte counts decide.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
+use nix::libc;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::process::Command;
@@ -12,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::lab::Lab;
 use super::*;
+use crate::router::forwarding_namespace;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const PORT: u16 = 5432;
@@ -90,7 +92,7 @@ impl Session {
     /// Relays requests until one begins a splice.
     async fn splice(&mut self, lab: &Lab) -> Splice {
         let mut diversion = divert(lab, &self.proxy).await.unwrap();
-        for _ in 0..3 {
+        loop {
             let [near, far] = &mut self.proxy;
             pass(&mut self.client, near, b"?").await;
             match diversion.splice([near, far], b"?").unwrap() {
@@ -107,7 +109,6 @@ impl Session {
             pass(&mut self.server, far, b"!").await;
             pass(near, &mut self.client, b"!").await;
         }
-        panic!("it cannot be spliced");
     }
 }
 
@@ -133,7 +134,8 @@ async fn relay(lab: &Lab, mut sockets: [TcpStream; 2], mut random: Random) -> ([
     let mut is_open = [true; 2];
     let mut splices = 0;
     let mut diverting = Some(Box::pin(divert(lab, &sockets)));
-    let mut diversion = None;
+    // On a busy machine the whole conversation could be over before the first diversion is ready.
+    let mut diversion = Some(diverting.take().unwrap().await.unwrap());
     let mut buffer = vec![0; 1 << 16];
     while is_open != [false; 2] {
         let ready = async |end: usize| match written[end] < seen[end].len() {
@@ -305,13 +307,16 @@ async fn a_forwarded_segment_that_was_lost_is_sent_again_as_root() {
 #[tokio::test]
 async fn a_full_ring_gives_the_connection_back_as_root() {
     in_lab(async |lab| {
+        // A segment that the server repeats because this machine has stalled would be held too.
+        lab.namespaces[1].sysctl("ipv4/tcp_early_retrans", "0").unwrap();
+        run_in(&lab.namespaces[1], "ip route replace default dev eth0 rto_min 60s").await;
         let (Session { mut client, mut server, mut proxy }, splice) = Session::spliced(lab).await;
         let mut sent = Vec::new();
-        // Each piece is received before the next is sent, so only the ring can stop one.
+        // Each piece is one segment, and is received before the next is sent, so only the ring can stop one.
         let held = loop {
-            let piece = noise(sent.len() as u64, 4000);
+            let piece = noise(sent.len() as u64, 1440);
             server.write_all(&piece).await.unwrap();
-            let mut received = [0; 4000];
+            let mut received = [0; 1440];
             tokio::select! {
                 biased;
                 () = splice.interrupted() => break piece,
@@ -319,7 +324,8 @@ async fn a_full_ring_gives_the_connection_back_as_root() {
             };
             sent.extend(received);
         };
-        assert!((RING_BYTES * 9 / 10..RING_BYTES).contains(&sent.len()), "{}", sent.len());
+        // The rest of the ring has headers, padding and acknowledgements.
+        assert!((RING_BYTES * 8 / 10..RING_BYTES).contains(&sent.len()), "{}", sent.len());
         let forwarded = bytes_of(splice.take_back(proxy.each_mut()).unwrap());
         drop(server);
         let [near, far] = &mut proxy;
@@ -380,6 +386,77 @@ async fn a_container_that_vanishes_ends_the_connection_as_root() {
         client.read_u8().await.unwrap_err();
     })
     .await;
+}
+
+/// As after a lost lease: the server's interface stays, but its FIN never arrives.
+#[tokio::test]
+async fn the_connections_of_a_container_that_was_cut_off_are_aborted_as_root() {
+    in_lab(async |lab| {
+        let (Session { mut client, server: _server, mut proxy }, splice) =
+            Session::spliced(lab).await;
+        let mut proxied = Session::open(lab).await;
+        let [near, far] = &mut proxied.proxy;
+        proxied.server.write_all(b"!").await.unwrap();
+        far.peek(&mut [0]).await.unwrap();
+        run_in(&lab.namespaces[1], "ip link set eth0 down").await;
+        sockets::abort_bound_to(&lab.router.namespace, lab.interfaces[1].index).unwrap();
+
+        assert_eq!(far.read_u8().await.unwrap(), b'!');
+        assert_eq!(far.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        pass(near, &mut proxied.client, b"other containers are not concerned").await;
+        splice.take_back(proxy.each_mut()).unwrap_err();
+        drop(proxy);
+        client.read_u8().await.unwrap_err();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn no_splice_begins_after_a_stall_as_root() {
+    in_lab(async |lab| {
+        let session = Session::open(lab).await;
+        let diversion = divert(lab, &session.proxy).await.unwrap();
+        let proxy = session.proxy.each_ref();
+        let mut ends = diversion.snapshots(proxy, b"").unwrap().unwrap();
+        ends[1].timestamp = ends[1].timestamp.wrapping_sub(CLOCK_MARGIN_MILLIS);
+        let refusal = diversion.prepare(&ends, proxy, &Streams::default()).unwrap_err();
+        assert_eq!(refusal.kind(), io::ErrorKind::TimedOut);
+    })
+    .await;
+}
+
+/// From now on `BPF_LINK_CREATE` fails on this thread, as it does for tcx before Linux 6.6.
+#[expect(unsafe_code, reason = "no dependency installs a seccomp filter")]
+fn refuse_links() {
+    let (load, skip_unless, finish) = (0x20, 0x15, 0x06);
+    let mut filter = [
+        // The number of the system call, and then its first argument.
+        (load, 0, 0),
+        (skip_unless, u32::try_from(libc::SYS_bpf).unwrap(), 3),
+        (load, 16, 0),
+        (skip_unless, 28, 1),
+        (finish, libc::SECCOMP_RET_ERRNO | libc::EINVAL.cast_unsigned(), 0),
+        (finish, libc::SECCOMP_RET_ALLOW, 0),
+    ]
+    .map(|(code, k, jf)| libc::sock_filter { code, jt: 0, jf, k });
+    let len = filter.len().try_into().unwrap();
+    let program = libc::sock_fprog { len, filter: filter.as_mut_ptr() };
+    let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+    // SAFETY: the kernel copies the program, which outlives the call.
+    assert_eq!(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) }, 0);
+}
+
+#[tokio::test]
+async fn a_kernel_without_tcx_fails_the_probe_as_root() {
+    let router = forwarding_namespace().unwrap();
+    let same = router.try_clone().unwrap();
+    let probe = tokio::task::spawn_blocking(move || {
+        refuse_links();
+        Splicer::open(&same)
+    });
+    assert_eq!(probe.await.unwrap().unwrap_err().kind(), io::ErrorKind::InvalidInput);
+    // It has left nothing behind.
+    Splicer::open(&router).unwrap();
 }
 
 #[tokio::test]
