@@ -36,7 +36,7 @@ async fn update(cx: &Context, volume: VolumeId, log: Option<PathBuf>) -> bool {
 
 /// Keeps the copies up to date until told to stop.
 pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()> {
-    // The log and the snapshot that each copy has, or `None` if there is no copy.
+    // The log that was last wanted of each volume, and at which snapshot. A demotion leaves a copy unasked.
     let mut done = BTreeMap::new();
     let rounds = async {
         loop {
@@ -50,7 +50,7 @@ pub async fn run(cx: Arc<Context>, stop: CancellationToken) -> anyhow::Result<()
                     continue;
                 }
                 let log = if is_serving { None } else { wanted(&cx.map_view(), volume) };
-                let goal = log.clone().map(|log| (log, head));
+                let goal = (log.clone(), head);
                 if done.get(&volume) != Some(&goal) && update(&cx, volume, log).await {
                     done.insert(volume, goal);
                 }

@@ -177,8 +177,11 @@ impl Volume {
             subvolume::flush(self.folder())?;
         }
         subvolume::destroy(&self.path(STAGED))?;
-        remove(&self.logs, split)?;
         self.remove_prefilled()?;
+        if record.live == Live::Standing {
+            self.keep_as_prefilled(&self.logs.join(&split.id))?;
+        }
+        remove(&self.logs, split)?;
         self.commit_log(work, None)
     }
 
@@ -301,15 +304,21 @@ fn incomplete(logs: &Path, split: &Split) -> PathBuf {
 fn remove(logs: &Path, split: &Split) -> Result<()> {
     let outside = logs.join(&split.id);
     let doomed = incomplete(logs, split);
-    let failed = |error| BackendError::io("remove", &outside, error);
-    if subvolume::exists(&outside)? {
-        scan::unlock_all(&Root::open(&outside).map_err(failed)?);
-        fs::rename(&outside, &doomed).map_err(failed)?;
+    set_aside(&outside, &doomed)?;
+    if subvolume::exists(&doomed)? {
+        fs::remove_dir_all(&doomed).map_err(|error| BackendError::io("remove", &outside, error))?;
         durable::sync_parent(&doomed)?;
     }
-    if subvolume::exists(&doomed)? {
-        fs::remove_dir_all(&doomed).map_err(failed)?;
-        durable::sync_parent(&doomed)?;
+    Ok(())
+}
+
+/// Durably gives the outside copy, if there is one, a name that begins with [`INCOMPLETE`].
+fn set_aside(outside: &Path, to: &Path) -> Result<()> {
+    if subvolume::exists(outside)? {
+        let failed = |error| BackendError::io("remove", outside, error);
+        scan::unlock_all(&Root::open(outside).map_err(failed)?);
+        fs::rename(outside, to).map_err(failed)?;
+        durable::sync_parent(to)?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! The copy of a log that is to become the outside copy. A replica fills it from its snapshots, so that little is
-//! left to copy when it takes over.
+//! left to copy when it takes over. A former master begins with the log that it had.
 //!
 //! It is only a cache, and may be deleted at any time. A split compares it with the live log before it is used.
 
@@ -11,14 +11,15 @@ use flocker_base::VolumeId;
 use flocker_base::sync::locked;
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 
-use super::INCOMPLETE;
 use super::original::bytes_of;
+use super::{INCOMPLETE, each, set_aside};
 use crate::btrfs::extents;
 use crate::btrfs::volume::Volume;
 use crate::error::{BackendError, Result};
 use crate::fs::beneath::Root;
 use crate::fs::mirror::{Mirror, Source, Target};
-use crate::fs::scan;
+use crate::fs::page_cache;
+use crate::fs::scan::{self, SeenKind};
 
 /// The most that is copied in advance at once.
 const MAX_GIB: u64 = 16;
@@ -72,6 +73,17 @@ impl Volume {
         let mut copied = locked(&self.prefilled);
         *copied = Mirror::default();
         remove(&self.logs, self.id)
+    }
+
+    /// Turns a former master's log into the copy, which it would otherwise write again as a replica.
+    pub(super) fn keep_as_prefilled(&self, outside: &Path) -> Result<()> {
+        let Ok(root) = Root::open(outside) else { return Ok(()) };
+        // After a failed write, the page cache may hold what the disk has lost.
+        each(&Source::new(&root, &[]), SeenKind::File, "open", |file| {
+            page_cache::forget(file);
+            Ok(())
+        })?;
+        set_aside(outside, &path(&self.logs, self.id))
     }
 
     pub(super) fn prefilled_bytes(&self) -> u64 {

@@ -200,6 +200,7 @@ fn a_restart_disturbs_no_writer_and_leaves_no_needless_branch() {
     let machine = machine.restart();
     assert!(machine.node.take(3).is_none());
     assert_eq!(machine.node.backend.demote(V, &keep(4)).unwrap(), None);
+    machine.node.backend.prefill_log(V, None).unwrap();
     machine.node.backend.promote(V).unwrap();
     machine.assert_joined();
     assert_eq!(committed(&machine.live).unwrap(), "second");

@@ -43,6 +43,7 @@ fn interrupt_on(
         if let Some(branch) = branches.first() {
             assert_eq!(committed(&snapshot(&machine.node, number)).unwrap(), text);
             backend.demote(V, &keep(255)).unwrap();
+            backend.prefill_log(V, None).unwrap();
             backend.drop_branch(V, &branch.name).unwrap();
         }
         backend.promote(V).unwrap();

@@ -89,6 +89,24 @@ fn a_split_brings_the_copy_up_to_date_before_it_needs_the_volume() {
 }
 
 #[test]
+fn a_former_master_reuses_its_log_without_the_commits_that_became_a_branch() {
+    for layout in [DIRECTORY, FILES] {
+        let machine = Machine::with(layout);
+        let backend = &machine.node.backend;
+        machine.split().unwrap();
+        machine.commit("other");
+        let log = File::open(machine.outside().remove(0)).unwrap();
+        backend.demote(V, &keep(2)).unwrap().unwrap();
+        assert_eq!(backend.trouble().unwrap(), None);
+        backend.promote(V).unwrap();
+        machine.split().unwrap();
+        assert_eq!(read(&machine.live, layout.segment), b"first");
+        let found = machine.outside().into_iter().map(|path| path.metadata().unwrap().ino());
+        assert_eq!(found.collect::<Vec<_>>(), [log.metadata().unwrap().ino()]);
+    }
+}
+
+#[test]
 fn a_copy_that_was_changed_or_deleted_is_not_trusted() {
     let damages: [fn(&Path); 3] = [
         |file| File::options().write(true).open(file).unwrap().write_all_at(b"x", 9).unwrap(),
