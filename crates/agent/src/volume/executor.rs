@@ -11,6 +11,7 @@ use flocker_gossip::model::VolumeSpec;
 use flocker_records::{ensembles, restores};
 use flocker_replicate::{Backend, BackendError, Guid, Keep};
 use flocker_tasks::spawn_blocking;
+use futures_util::FutureExt as _;
 
 use super::announce::{announce, still_held};
 use super::reconcile::Step;
@@ -259,7 +260,8 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     let shut = tokio::time::timeout(STREAM_CLOSE_TIMEOUT, cx.replicator.shut(volume, epoch)).await;
     // After that it has ended but for its live folder, and the storage itself waits for that.
     let _shut = shut.ok();
-    let log_until = if former.is_none() { Box::pin(gather_log(cx, volume)).await } else { None };
+    let log_until =
+        if former.is_none() { Box::pin(prepare_failover(cx, volume, epoch)).await } else { None };
     still_held(cx, volume, epoch)?;
     // The note comes first: a crash in between leaves a note on a replica, which costs nothing;
     // a writable copy without a note would lose its tail.
@@ -286,13 +288,18 @@ async fn promote(cx: &Arc<Context>, spec: &VolumeSpec, epoch: Epoch) -> Result<(
     }
 }
 
-/// An election compares snapshots, so another replica may have more of a database's shipped log. Returns the time up
-/// to which this one has it afterwards.
-async fn gather_log(cx: &Context, volume: VolumeId) -> Option<WallTime> {
+/// Returns the time up to which this replica has a database's shipped log afterwards.
+async fn prepare_failover(cx: &Context, volume: VolumeId, epoch: Epoch) -> Option<WallTime> {
     let last = cx.placement(volume)?;
     if cx.elections().was_handed_over(volume, last.epoch) {
         return None;
     }
+    if last.holder != cx.me {
+        // The voters may have given up the master before anyone suspected it, and nothing stands by then. The engine
+        // creates the containers by itself, while the log is copied.
+        drop(services::prepare(cx, volume, epoch).now_or_never());
+    }
+    // An election compares snapshots, so another replica may have more of the log.
     let mut others = last.replicas;
     others.retain(|node| ![cx.me, last.holder].contains(node));
     others.retain(|node| cx.is_live(*node) && !lacks(cx, *node, Capability::Keeping));
