@@ -25,6 +25,7 @@ use flocker_base::ServiceId;
 pub mod images;
 pub mod inventory;
 mod layers;
+mod negotiation;
 pub mod registry;
 mod selinux;
 pub mod storage_driver;
@@ -160,10 +161,7 @@ async fn connect(socket: &Path) -> Result<Client, String> {
 
 /// The same for questions that may take so long.
 async fn connect_for(socket: &Path, seconds: u64) -> Result<Client, String> {
-    let path = socket.display().to_string();
-    let connect = || Client::connect_with_unix(&path, seconds, bollard::API_DEFAULT_VERSION);
-    let agreed = async { connect()?.negotiate_version().await };
-    agreed.await.map_err(|error| no_docker(socket, &error))
+    negotiation::connect(socket, seconds).await.map_err(|error| no_docker(socket, &error))
 }
 
 /// Whether a Docker answers there.

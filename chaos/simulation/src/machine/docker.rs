@@ -17,6 +17,8 @@ use tokio::net::UnixListener;
 use super::{Machine, State};
 use crate::projects::PUBLIC_IMAGE;
 
+const API_VERSION: &str = "1.44";
+
 /// The id of the image that each name stands for.
 #[derive(Default)]
 pub(crate) struct Images(BTreeMap<String, String>);
@@ -108,7 +110,7 @@ async fn respond(
         Some(body) => (200, body),
         None => (404, br#"{"message": "not found"}"#.to_vec()),
     };
-    Ok(Response::builder().status(status).body(body.into())?)
+    Ok(Response::builder().status(status).header("Api-Version", API_VERSION).body(body.into())?)
 }
 
 fn answer(state: &mut State, head: &Parts, body: &[u8]) -> Option<Vec<u8>> {
@@ -118,8 +120,8 @@ fn answer(state: &mut State, head: &Parts, body: &[u8]) -> Option<Vec<u8>> {
         form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).collect();
     let images = &mut state.images;
     let json = match (head.method.as_str(), &path[..]) {
-        ("GET", ["version"]) => json!({"ApiVersion": "1.44", "Arch": "amd64"}),
-        ("GET", ["_ping" | "info" | "volumes"]) => json!({}),
+        ("GET", ["version"]) => json!({"ApiVersion": API_VERSION, "Arch": "amd64"}),
+        ("GET", ["_ping" | "info" | "volumes"]) | ("HEAD", ["_ping"]) => json!({}),
         ("GET", ["containers", "json"]) => json!([]),
         ("GET", ["images", "json"]) => images.list(),
         ("GET", ["images", name @ .., "json"]) => images.describe(&images.find(&name.join("/"))?),

@@ -128,7 +128,7 @@ impl LocalImages {
     /// The architecture that an image here is for, as Docker calls it; `None` if it is not here.
     pub async fn architecture_of(&self, image: &str) -> Result<Option<String>, String> {
         let asked = async {
-            // This is polled, and Docker runs several programs to report its version. So negotiate only after a failure.
+            // This is polled, so a version is negotiated only after a failure.
             // This client names no version of the API, so Docker uses its own.
             if let Ok(client) = Client::connect_with_host(&format!("unix://{}", self.0.display()))
                 && let Ok(found) = client.inspect_image(image, DEFAULT_INSPECTION).await
