@@ -39,7 +39,7 @@ end_bench() { client sh -c "read -r pid </dev/shm/pid; kill -ALRM \$pid" && wait
 # start_waiting FILE: a client that waits for a reply sends nothing that could be refused.
 start_waiting() {
   {
-    until are_spliced 1; do echo 'SELECT 1;' && sleep 0.01; done
+    until are_spliced 1; do printf 'SELECT 1;\n%.0s' {1..50}; done
     echo "DO 'BEGIN LOOP RAISE NOTICE ''running''; PERFORM pg_sleep(0.1); END LOOP; END';"
   } | client psql >"$1" 2>&1 &
   soon 30 grep -q running "$1" && are_spliced 1
