@@ -462,6 +462,21 @@ async fn the_data_from_before_a_release_has_what_was_saved_on_exit() {
 }
 
 #[tokio::test]
+async fn a_rollback_says_that_a_shared_volume_is_from_after_an_exit() {
+    for (services, is_said) in [(["store:dump", "app:dump"], true), (["store:dump", "app:"], false)]
+    {
+        let cluster = start(1, &services).await;
+        let node = &cluster.nodes[0];
+        let file = cluster.mounts("store")["/dump"].join("saved");
+        node.engine.save_on_exit(node.service("store").id, file);
+        deploy(&cluster, "2", &services).await;
+        let warnings = roll_back(node, to(None)).await.unwrap().warnings.join("\n");
+        assert_eq!(cluster.files("store", "/dump"), ["saved"]);
+        assert_eq!(warnings.contains("not from one instant"), is_said, "{warnings}");
+    }
+}
+
+#[tokio::test]
 async fn the_data_rollback_of_a_service_waits_for_a_replica_and_can_be_repeated() {
     let cluster = start(2, &["db:data"]).await;
     let node = &cluster.nodes[0];

@@ -152,6 +152,12 @@ impl DataPlan {
         if saved.after_exit.is_some_and(|id| id != found.snapshot.info.guid) {
             let name = &volume.name;
             plan.warnings.push(format!("volume {name} lacks what its services saved on exit"));
+        } else if saved.after_exit.is_some() && is_shared(services, volume.id) {
+            plan.warnings.push(format!(
+                "volume {} is not from one instant with the others: it has what a service saved on exit, \
+                 and what its other services wrote meanwhile",
+                volume.name
+            ));
         }
         if !plan.targets.is_empty() {
             gate::ask_ahead(cx, volume.id, false).await?;
@@ -294,6 +300,11 @@ fn is_dispensable(
 
 fn is_mounted(services: &[ServiceSpec], volume: VolumeId) -> bool {
     services.iter().any(|service| service.volume_id() == Some(volume))
+}
+
+/// Whether another service may have written to the volume while one was stopping.
+fn is_shared(services: &[ServiceSpec], volume: VolumeId) -> bool {
+    services.iter().filter(|service| service.volume_id() == Some(volume)).count() > 1
 }
 
 /// The volume, unless it was removed.
