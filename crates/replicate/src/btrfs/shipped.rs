@@ -17,8 +17,8 @@ use crate::wal::{Held, Occasion, Spool, Unmerged};
 const SHIPPED: &str = "shipped";
 /// In the directory of snapshots. The record does not name it, so one that is left behind is removed as a stray.
 const BRANCHING: &str = "branching";
-/// What a promotion needs of the pool, apart from the log.
-const PROMOTION_BYTES: u64 = 16 << 20;
+/// What a promotion needs of the pool, apart from the log. A full btrfs can still report about 40 MiB as free.
+const PROMOTION_BYTES: u64 = 64 << 20;
 
 pub(super) fn directory(logs: &Path, volume: VolumeId) -> PathBuf {
     logs.with_extension(SHIPPED).join(volume.to_string())

@@ -249,7 +249,7 @@ async fn a_log_that_does_not_fit_is_left_out_and_becomes_a_branch_later_as_root(
     commit(&mut server, 100).await;
     let storage = Arc::clone(&cluster.nodes[1].backend);
     let filler = tempfile::tempfile_in(disk.path()).unwrap();
-    while storage.pool_space().unwrap().unwrap().free_bytes > 12 << 20 {
+    while storage.pool_space().unwrap().unwrap().free_bytes > 56 << 20 {
         let end = filler.metadata().unwrap().len();
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), end, 1 << 20).unwrap();
     }
