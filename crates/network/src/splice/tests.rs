@@ -428,7 +428,9 @@ async fn no_splice_begins_after_a_stall_as_root() {
 /// From now on `BPF_LINK_CREATE` fails on this thread, as it does for tcx before Linux 6.6.
 #[expect(unsafe_code, reason = "no dependency installs a seccomp filter")]
 fn refuse_links() {
-    let (load, skip_unless, finish) = (0x20, 0x15, 0x06);
+    let load = 0x20;
+    let skip_unless = 0x15;
+    let finish = 0x06;
     let mut filter = [
         // The number of the system call, and then its first argument.
         (load, 0, 0),

@@ -11,7 +11,7 @@ use crate::fs::beneath::Root;
 use crate::fs::path::vanished;
 use crate::fs::scan::{self, Signature};
 
-/// A server has this file in its data directory while it runs, and writes it anew at each start.
+/// A server has this file in its data directory while it runs, and recreates it at each start.
 pub(super) const LOCK_FILE: &[u8] = b"postmaster.pid";
 /// The survey is repeated for each shipment, so it must stay short.
 const MAX_ENTRIES: usize = 100_000;
